@@ -16,9 +16,11 @@ use crate::replication::ReplicationId;
 use crate::replication::psync::Handshake;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::resp::Encoder;
+use aidb_engine::internal::TableLosses;
 use std::any::Any;
 use std::sync::Arc;
 
+pub use crate::command::db::LostKey;
 pub use crate::command::db::names::{BuildPoint, NameIndexState};
 pub use crate::command::db::replication::cluster_stream::{ClusterStream, has_cluster_stream};
 pub use crate::command::db::replication::followed::Followed;
@@ -116,7 +118,10 @@ aidb_engine::expose! {
         fn invalidate_name_index(self: &Self);
         fn remove_name_index(self: &Self) -> Result<()>;
         fn forget_idle_scans(self: &Self, now_ms: u64);
-        fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
+        fn corrupt_keys(self: &Self, losses: Option<&TableLosses<E>>) -> Result<Vec<LostKey>>;
+        fn discard_lost_keys(
+            self: &Self, losses: &TableLosses<E>, id: ReplicationId, context: Context, notify: &mut dyn FnMut(&Plan)
+        ) -> Result<Vec<LostKey>>;
         fn discard_if_corrupt(
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)
         ) -> Result<bool>;

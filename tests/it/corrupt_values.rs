@@ -1,13 +1,14 @@
-//! Corrupt values in a server's blob files: `DEL` and `CORRUPTION`.
+//! Corrupt blob values and table blocks in a server: `DEL` and `CORRUPTION`.
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, eventually, free_port, request};
 use aidb::command::format::parse_record_key;
 use aidb::command::{Context, Databases, EngineStore};
 use aidb::env::StdEnv;
+use aidb::lsm::table::salvage::Salvage;
 use aidb::{Compression, DB, Options};
 use aidb_command::internal::DatabasesExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FLAGS: [&str; 4] = ["--compression", "none", "--block-cache-bytes", "0"];
@@ -111,6 +112,114 @@ fn corrupt_keys_of_every_type_are_found_and_deleted() {
         assert_eq!(databases.size(3), (1, 0));
         assert_eq!(databases.check().unwrap(), Vec::<String>::new());
     }
+}
+
+/// Returns the only table in `dir`, and the offset and first store key of each of its blocks.
+fn blocks(dir: &Path) -> (PathBuf, Vec<(usize, Vec<u8>)>) {
+    let mut paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let table = paths.find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
+    let number = table.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let mut blocks = Vec::new();
+    let listed = Salvage::open(&StdEnv, &table, number, None).unwrap().blocks(&mut |handle, block| {
+        let mut key = Vec::new();
+        block.read(0, &mut key).unwrap();
+        blocks.push((handle.offset as usize, key));
+        Ok(())
+    });
+    listed.unwrap();
+    (table, blocks)
+}
+
+/// Corrupts the block in the middle of those that start in `zone`.
+fn corrupt_block(dir: &Path, zone: u8) {
+    let (table, mut blocks) = blocks(dir);
+    blocks.retain(|(_, key)| key[0] == zone);
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[blocks[blocks.len() / 2].0 + 20] ^= 1;
+    std::io::Write::write_all(&mut std::fs::File::options().write(true).open(&table).unwrap(), &bytes).unwrap();
+}
+
+/// Returns the names in a `CORRUPTION` reply about database 0.
+fn lost_names(client: &mut Raw, line: &str) -> Vec<Option<Vec<u8>>> {
+    let header = client.line_after(line);
+    let name = |_| {
+        client.expect("*2\r\n:0\r\n");
+        client.bulk()
+    };
+    (0..header[1..].trim().parse().expect(&header)).map(name).collect()
+}
+
+fn integer(client: &mut Raw, line: &str) -> usize {
+    let reply = client.line_after(line);
+    reply[1..].trim().parse().expect(&reply)
+}
+
+#[test]
+fn a_corrupt_block_in_any_zone_is_discarded_consistently() {
+    const STRINGS: usize = 1500;
+    const HASHES: usize = 6;
+    const FIELDS: usize = 600;
+    let flags = [&FLAGS[..], &["--name-index", "yes"]].concat();
+
+    // The zones hold records, elements, expiry times and names.
+    for (zone, compacts) in [(1, false), (1, true), (2, false), (2, true), (3, false), (5, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Process::start(dir.path(), &flags);
+        let client = &mut server.connect();
+        for number in 0..STRINGS {
+            client.ask(&format!("SET string:{number} {number} EX {}", 10_000 + number), "+OK\r\n");
+        }
+        for number in 0..HASHES {
+            let fields: String = (0..FIELDS).map(|field| format!(" {field} {field:020}")).collect();
+            assert_eq!(integer(client, &format!("HSET hash:{number}{fields}")), FIELDS);
+        }
+        compact(client, 1);
+        assert_eq!(server.terminate(), Some(0));
+        DB::open(dir.path(), Options::default()).unwrap().force_compaction().unwrap();
+        corrupt_block(dir.path(), zone);
+
+        let server = Process::start(dir.path(), &flags);
+        let client = &mut server.connect();
+        let lost = lost_names(client, "CORRUPTION KEYS");
+        if compacts {
+            compact(client, 1);
+        }
+        assert_eq!(lost.is_empty(), zone > 2);
+        assert!(zone != 2 || lost.len() <= 2, "{lost:?}");
+        assert_eq!(lost_names(client, "CORRUPTION DISCARD"), lost);
+        until_info(client, "aidb_health:healthy");
+
+        let remaining = STRINGS + HASHES - lost.len();
+        assert_eq!(integer(client, "DBSIZE"), remaining);
+        for name in lost.iter().flatten() {
+            assert_eq!(integer(client, &format!("EXISTS {}", name.escape_ascii())), 0);
+        }
+        server.kill();
+
+        let store = EngineStore::new(DB::open(dir.path(), Options::default()).unwrap());
+        let databases = Databases::<StdEnv>::open(Arc::new(store), 16).unwrap();
+        assert_eq!(databases.size(0).0, remaining as u64);
+        assert_eq!(databases.check().unwrap(), Vec::<String>::new());
+    }
+}
+
+#[test]
+fn a_forced_discard_of_a_block_resyncs_the_replica() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let master = Process::start(first.path(), &FLAGS);
+    let replica = Process::start(second.path(), &["--replicaof", &format!("127.0.0.1 {}", master.address.port())]);
+    let writer = &mut master.connect();
+    for number in 0..1000 {
+        writer.ask(&format!("SET {number} {number:050}"), "+OK\r\n");
+    }
+    writer.ask("WAIT 1 0", ":1\r\n");
+    compact(writer, 1);
+    corrupt_block(first.path(), 1);
+
+    let lost = lost_names(writer, "CORRUPTION DISCARD FORCE");
+    assert!(!lost.is_empty() && lost.iter().all(Option::is_none));
+    writer.ask("SET later 1", "+OK\r\n");
+    until_info(&mut replica.connect(), &format!("db0:keys={},", 1001 - lost.len()));
 }
 
 #[test]

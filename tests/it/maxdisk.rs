@@ -12,15 +12,13 @@ use crate::support::{InProcess, Raw, eventually, request};
 
 const MAXDISK: usize = 16 << 20;
 
-fn start(dir: &Path, maxdisk: &str, policy: &str) -> InProcess {
+fn settings<'a>(dir: &'a Path, maxdisk: &'a str, policy: &'a str) -> Vec<(&'a str, &'a str)> {
     let dir = dir.to_str().expect("a name in UTF-8");
-    InProcess::start(&[
-        ("engine", "aidb"),
-        ("dir", dir),
-        ("compression", "none"),
-        ("maxdisk", maxdisk),
-        ("maxmemory-policy", policy),
-    ])
+    vec![("engine", "aidb"), ("dir", dir), ("compression", "none"), ("maxdisk", maxdisk), ("maxmemory-policy", policy)]
+}
+
+fn start(dir: &Path, maxdisk: &str, policy: &str) -> InProcess {
+    InProcess::start(&settings(dir, maxdisk, policy))
 }
 
 /// Returns the total size of the files below `dir`. Listing the names first keeps a compaction's output from being
@@ -58,11 +56,21 @@ fn a_full_server_rejects_writes_until_its_policy_can_evict() {
 }
 
 #[test]
-fn corruption_that_stops_compaction_rejects_writes_until_the_cache_is_flushed() {
+fn a_corrupt_block_rejects_writes_only_if_the_format_cannot_go_around_it() {
+    write_beside_a_corrupt_block(false);
+    write_beside_a_corrupt_block(true);
+}
+
+fn write_beside_a_corrupt_block(is_compatible: bool) {
     let dir = tempfile::tempdir().unwrap();
+    let start = || {
+        let mut settings = settings(dir.path(), "8mb", "allkeys-lru");
+        settings.extend(is_compatible.then_some(("compatible-with", "0.5.0")));
+        InProcess::start(&settings)
+    };
     let value = "v".repeat(1000);
     let set = |client: &mut Raw, key: usize| client.line_after(&format!("SET {key} {value}"));
-    let server = start(dir.path(), "8mb", "allkeys-lru");
+    let server = start();
     let mut client = server.connect();
     assert!((0..6000).all(|key| set(&mut client, key) == "+OK\r\n"));
     drop((client, server));
@@ -75,10 +83,14 @@ fn corruption_that_stops_compaction_rejects_writes_until_the_cache_is_flushed() 
     bytes[middle] ^= 1;
     std::fs::write(table, bytes).unwrap();
 
-    let server = start(dir.path(), "8mb", "allkeys-lru");
+    let server = start();
     let mut client = server.connect();
-    let refusal = (6000..50_000).map(|key| set(&mut client, key)).find(|reply| reply.starts_with("-OOM")).unwrap();
-    assert!(refusal.contains("corruption"), "{refusal}");
+    let refusal = (6000..40_000).map(|key| set(&mut client, key)).find(|reply| reply.starts_with("-OOM"));
+    assert_eq!(
+        refusal.as_ref().map(|refusal| refusal.contains("corruption")),
+        is_compatible.then_some(true),
+        "{refusal:?}"
+    );
     assert!(file_bytes(dir.path()) < (8 << 20) * 6 / 5);
 
     client.ask("FLUSHALL", "+OK\r\n");

@@ -147,7 +147,7 @@ fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
     });
 }
 
-/// Opens an engine with one table, corrupts a block in its middle, and writes until writes fail.
+/// Opens an engine with one table, corrupts a block in its middle, and compacts around it.
 fn open_corrupted(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
     let memory_bytes = is_partitioned.then_some(4 << 20);
     let options = Options { table_bytes: 1 << 20, memory_bytes, ..options() };
@@ -170,9 +170,8 @@ fn open_corrupted(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
     let file = env.disk().open(&Path::new(DIR).join(&table.name), OpenMode::ReadWrite).unwrap();
     file.write_at(b"corrupt", DATA_BYTES / 2).unwrap();
 
-    assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
-    // Also fill the active memtable.
-    assert!((0..20).find_map(|_| db.put(key(0), [7; 16_000]).err()).unwrap().is_corruption());
+    write_past_the_stall(&db)?;
+    db.force_compaction()?;
     Ok(db)
 }
 
@@ -192,13 +191,14 @@ fn corrupt_keys(db: &Db) -> Range<u64> {
 }
 
 #[test]
-fn writes_resume_after_a_range_delete_covers_the_corrupt_block() {
+fn a_range_delete_removes_a_lost_range() {
     for (deletes_all, is_partitioned) in [(true, false), (false, false), (false, true)] {
         run_fault_free(move |env| {
             let db = open_corrupted(env, is_partitioned)?;
             let deleted = if deletes_all { 0..KEYS } else { corrupt_keys(&db) };
             db.delete_range(key(deleted.start)..key(deleted.end))?;
             write_past_the_stall(&db)?;
+            db.force_compaction()?;
 
             assert!(db.corruption_errors().is_empty());
             let expected = (0..KEYS).filter(|number| *number == 0 || !deleted.contains(number));
@@ -213,18 +213,15 @@ fn corrupt_block_stays_while_a_reader_may_need_it() {
     run_fault_free(|env| {
         let db = open_corrupted(env, false)?;
         let Range { start, end } = corrupt_keys(&db);
-        assert!(db.delete_range(key(1)..key(2)).unwrap_err().is_corruption());
         db.delete_range(key(start)..key(end - 1))?;
-        assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
-
         let snapshot = db.snapshot();
         db.delete_range(key(end - 1)..key(end))?;
-        assert!(db.force_compaction().unwrap_err().is_corruption());
-        assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
+        db.force_compaction()?;
         assert!(snapshot.get(key(end - 1)).unwrap_err().is_corruption());
+        assert!(snapshot.get(key(end - 2))?.is_none() && db.get(key(end - 1))?.is_none());
 
         drop(snapshot);
-        write_past_the_stall(&db)?;
+        db.force_compaction()?;
         assert_eq!(content(verified(&db)?)?.len() as u64, KEYS - (end - start));
         db.close()
     });

@@ -2,7 +2,7 @@
 //!
 //! Each method is documented where it is defined.
 
-use super::{ExportGuard, Needs, PinnedFiles, RangeTotals};
+use super::{ExportGuard, Needs, PinnedFiles, RangeTotals, TableLosses};
 use crate::base::memory_pool::{ProcessMemory, Reservation};
 use crate::env::Env;
 use crate::log::Log;
@@ -47,6 +47,7 @@ expose! {
         fn is_out_of_descriptors(self: &Self) -> bool;
         fn is_repairable(self: &Self) -> bool;
         fn is_transient(self: &Self) -> bool;
+        fn with_way_out(self: &Self, hint: &str, is_repairable: bool) -> Error;
     }
 
     trait ProcessMemoryExt for ProcessMemory {
@@ -102,6 +103,7 @@ expose! {
         fn export_guard(self: &Self) -> ExportGuard;
         fn range_totals(self: &Self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals>;
         fn spare_cache_bytes(self: &Self) -> usize;
+        fn table_losses(self: &Self) -> Result<TableLosses<E>>;
         fn warm<'k>(self: &Self, keys: impl Iterator<Item = &'k [u8]>);
         fn with_pinned_files<R>(self: &Self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R>;
         fn write_in_order(self: &Self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo>;

@@ -80,6 +80,8 @@ struct State {
     without_links: bool,
     /// Number of mutating operations.
     operations: u64,
+    /// So many further reads return a wrong first byte, each a different one.
+    garbled_reads: u64,
     /// Number of bytes read from files.
     bytes_read: u64,
     /// `None` while every read counts as cached.
@@ -175,6 +177,10 @@ impl TestEnv {
     /// Makes the named thread panic when it reads the monotonic clock.
     pub fn doom(&self, thread: &'static str) {
         self.disk.state.lock().panicking_thread = Some(thread);
+    }
+
+    pub fn garble_reads(&self, reads: u64) {
+        self.disk.state.lock().garbled_reads = reads;
     }
 
     pub fn fail_writes(&self, fail: bool) {

@@ -77,6 +77,7 @@ pub use self::handles::readable::{Readable, Scoped};
 pub(crate) use self::handles::reader::TreeReader;
 pub use self::handles::sizes::KeyspaceStatistics;
 pub use self::handles::snapshot::Snapshot;
+pub(crate) use self::handles::table_losses;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
 #[doc(hidden)]
 pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};

@@ -168,6 +168,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("expired_table_hides_nothing", "dropping an expired table exposes older values below it"),
     ("compaction_skips_level", "a compaction skips a level that holds older tables"),
     ("range_splits_level_0", "a range compaction moves L0 tables down but leaves older overlapping ones behind"),
+    ("lost_range_keeps_older_values", "a compaction lets older values take the place of those in a corrupt block"),
     ("block_crc_unchecked", "block checksums are not verified"),
     ("encryption_tag_unchecked", "the authentication tags of encrypted blocks are not verified"),
     ("encryption_salt_reused", "two files share a salt, so reusing a file number reuses a nonce"),

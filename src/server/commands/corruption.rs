@@ -1,15 +1,20 @@
-//! `CORRUPTION`: lists and deletes the keys that have a corrupt value in a blob file.
+//! `CORRUPTION`: lists and deletes the keys that a corrupt blob file or table block has made unreadable.
 //!
-//! Both subcommands read all data on the session's thread, while other sessions continue. A delete reaches every
-//! replica, so `DISCARD` is rejected where one of them may still have the value.
+//! Both subcommands read all data on the session's thread, while other sessions continue. Only deleting the keys of
+//! corrupt blocks makes them wait. A delete reaches every replica, so `DISCARD` is rejected where one of them may still
+//! have the value.
 
 use super::{Command, Flow, SYNTAX, SessionState};
 use crate::base::{ErrorKind, Result};
-use crate::command::Failure;
 use crate::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
+use crate::command::{Failure, Plan};
+use crate::env::Env;
+use crate::lsm::Engine;
+use crate::replication::ReplicationId;
 use crate::server::Server;
-use crate::server::host::run_blocking;
-use aidb_command::internal::DatabasesExt;
+use crate::server::host::{HostEnv, run_blocking};
+use aidb_command::internal::{DatabasesExt, LostKey};
+use aidb_engine::internal::EngineExt;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -20,15 +25,12 @@ pub(super) const COMMANDS: &[Command] = &[
 #[rustfmt::skip]
 const CORRUPTION: &[Command] = &[
     Command::new("corruption|discard", discard, "[FORCE]", Keys::NONE, WRITE | ADMIN | NOSCRIPT | NO_MULTI)
-        .docs(SERVER, "1.0.0", "O(bytes)", "Deletes and returns the keys with corrupt values, and removes the corrupt blob files."),
+        .docs(SERVER, "1.0.0", "O(bytes)", "Deletes and returns the keys with corrupt values, and removes the corrupt files."),
     Command::new("corruption|help", |_, state, _| { help(&mut state.out, CORRUPTION); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "1.0.0", "O(1)", "Lists the subcommands."),
     Command::new("corruption|keys", keys, "", Keys::NONE, ADMIN | NOSCRIPT | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(bytes)", "Returns the database and name of each key with a corrupt value."),
 ];
-
-/// Keys with their database numbers.
-type KeyList = Vec<(usize, Vec<u8>)>;
 
 fn keys(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     reply(state, run_blocking(|| find(server)))
@@ -57,14 +59,14 @@ fn discard(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     reply(state, discarded)
 }
 
-fn find(server: &Server) -> Result<KeyList> {
-    let mut found = Vec::new();
-    if server.backend.engine().is_none() {
-        return Ok(found);
-    }
+fn find(server: &Server) -> Result<Vec<LostKey>> {
+    let Some(engine) = server.backend.engine() else { return Ok(Vec::new()) };
+    // A cluster node replaces corrupt tables with data from its peers.
+    let losses = server.cluster.is_none().then(|| engine.table_losses()).transpose()?;
 
+    let mut found = Vec::new();
     for databases in server.backend.groups() {
-        match databases.corrupt_keys() {
+        match databases.corrupt_keys(losses.as_ref()) {
             // Another node serves this group now.
             Err(error) if *error.kind() == ErrorKind::NotLeader => {}
             keys => found.append(&mut keys?),
@@ -73,31 +75,53 @@ fn find(server: &Server) -> Result<KeyList> {
     Ok(found)
 }
 
-fn find_and_delete(server: &Server, state: &mut SessionState) -> Result<KeyList> {
+fn find_and_delete(server: &Server, state: &mut SessionState) -> Result<Vec<LostKey>> {
     let Some(engine) = server.backend.engine() else { return Ok(Vec::new()) };
     let databases = server.backend.databases();
     let client = state.client.id;
+    let mut announce = |plan: &Plan| server.publisher.announce(0, plan, client);
 
     let mut discarded = Vec::new();
-    for (db, key) in find(server)? {
-        let context = state.context(server);
-        if databases.discard_if_corrupt(db, &key, context, &mut |plan| server.publisher.announce(0, plan, client))? {
+    let losses = engine.table_losses()?;
+    if !losses.ranges().is_empty() {
+        let id = ReplicationId::random(|| engine.env().rand_u64());
+        discarded = databases.discard_lost_keys(&losses, id, state.context(server), &mut announce)?;
+        state.wrote = true;
+    }
+    drop(losses);
+
+    // Scans fail at a corrupt block until it is compacted away, even if its keys are deleted.
+    remove_corrupt_files(engine);
+    let blob_keys = match databases.corrupt_keys(None) {
+        // The client must learn which keys are gone.
+        Err(error) if !discarded.is_empty() => {
+            tracing::warn!(%error, "failed to search for more corrupt values; run CORRUPTION DISCARD again");
+            Vec::new()
+        }
+        keys => keys?,
+    };
+    for (db, key) in blob_keys.into_iter().filter_map(|(db, key)| Some((db, key?))) {
+        if databases.discard_if_corrupt(db, &key, state.context(server), &mut announce)? {
             state.wrote = true;
-            discarded.push((db, key));
+            discarded.push((db, Some(key)));
         }
     }
     if !discarded.is_empty() {
         tracing::warn!(keys = discarded.len(), "CORRUPTION DISCARD deleted keys with corrupt values");
     }
 
-    // The client must learn which keys are gone even if their files stay.
-    if let Err(error) = engine.compact_corrupt_blob_files() {
-        tracing::warn!(%error, "failed to remove the corrupt blob files; run COMPACT to retry");
-    }
+    remove_corrupt_files(engine);
     Ok(discarded)
 }
 
-fn reply(state: &mut SessionState, keys: Result<KeyList>) -> Flow {
+/// Only logs a failure, because the client must learn which keys are gone even if their files stay.
+fn remove_corrupt_files(engine: &Engine<HostEnv>) {
+    if let Err(error) = engine.compact_corrupt_blob_files() {
+        tracing::warn!(%error, "failed to remove the corrupt files; run COMPACT to retry");
+    }
+}
+
+fn reply(state: &mut SessionState, keys: Result<Vec<LostKey>>) -> Flow {
     let keys = match keys {
         Ok(keys) => keys,
         Err(error) => return state.refuse(Failure::Store(error).text().as_bytes()),
@@ -107,7 +131,10 @@ fn reply(state: &mut SessionState, keys: Result<KeyList>) -> Flow {
     for (db, key) in keys {
         state.out.array(2);
         state.out.integer(db as i64);
-        state.out.bulk(&key);
+        match key {
+            Some(key) => state.out.bulk(&key),
+            None => state.out.null(),
+        }
     }
     Flow::Continue
 }

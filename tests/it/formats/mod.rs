@@ -21,6 +21,7 @@ mod golden_json;
 #[cfg(target_os = "linux")]
 mod golden_leases;
 mod golden_log;
+mod golden_lost;
 mod golden_mark;
 mod golden_merges;
 mod golden_partitions;

@@ -21,12 +21,14 @@
 //! | `recorder.rs` | the history, and the checks after each recovery |
 //! | `mistakes.rs` | rotten backups, restores, repairs and writes that escape their transactions |
 //! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
+//! | `corrupt_blocks.rs` | a second database, which keeps working around corrupt table blocks |
 //! | `answers.rs` | the runs that [`meta`] compares |
 
 pub(crate) mod answers;
 mod attempt;
 mod backups;
 mod client;
+mod corrupt_blocks;
 mod counter;
 mod edits;
 mod generate;

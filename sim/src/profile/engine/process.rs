@@ -8,7 +8,7 @@ use super::opened::{CHUNK_BYTES, Opened};
 use super::recorder::{DIR, INTERNAL_STEP, state_hash};
 use super::upgrades::Shop;
 use super::workload::{End, EngineWorkload, Layout, Step};
-use super::{Own, Shared, State, Subject, answers, backups, counter, idle};
+use super::{Own, Shared, State, Subject, answers, backups, corrupt_blocks, counter, idle};
 use super::{mistakes, scratch, starvation, typed, watcher};
 use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
@@ -103,6 +103,7 @@ impl shared::Subject for Subject {
         shut_down(env, shared, opened, true, Api::Cancelled);
         starvation::check(env, shared);
         mistakes::check(env, shared);
+        corrupt_blocks::check(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {

@@ -17,7 +17,7 @@ fn corrupt_newest(env: &SimEnv, extension: &str) {
 }
 
 #[test]
-fn a_corrupt_block_stops_compactions_only_until_a_range_delete_covers_it() {
+fn a_corrupt_block_is_reported_until_a_range_delete_covers_it() {
     with_many_options(|env, _| {
         let options = Options {
             block_bytes: 64,
@@ -32,12 +32,13 @@ fn a_corrupt_block_stops_compactions_only_until_a_range_delete_covers_it() {
 
         engine.put([0], "")?;
         engine.put([8], "")?;
-        assert!(engine.force_compaction().unwrap_err().is_corruption());
+        engine.force_compaction()?;
         for _ in 0..pick(env, &[0, 8]) {
-            if let Err(error) = engine.put([0], "").and_then(|()| engine.flush()) {
-                assert!(error.is_corruption(), "a full L0 must report the corruption: {error}");
-            }
+            engine.put([0], "")?;
+            engine.flush()?;
         }
+        assert!((2..7).any(|key| engine.get([key]).is_err_and(|error| error.is_corruption())));
+        assert!(!engine.validate_integrity()?.is_sound());
 
         engine.delete_range(&[2][..]..&[7][..])?;
         engine.force_compaction()?;

@@ -168,6 +168,10 @@ impl DiskFile for TestFile {
         let mut state = self.disk.state.lock();
         state.reads += 1;
         state.bytes_read += count as u64;
+        if state.garbled_reads > 0 && count > 0 {
+            bytes[0] ^= 1 << (state.garbled_reads % 8);
+            state.garbled_reads -= 1;
+        }
         #[cfg(test)]
         if let Some(cache) = &mut state.page_cache {
             cache.read(&self.path, offset..offset + count as u64);

@@ -216,7 +216,7 @@ crate::declare_knobs! {
     SORT_BUFFER_BYTES: usize = "lsm.sort_buffer_bytes", u64::MAX, min 1;
     /// Number of sorted runs of similar size that a bulk load merges into one.
     SORT_FAN_IN: usize = "lsm.sort_fan_in", 16, min 2;
-    /// Maximum number of corrupt values that one transaction deletes.
+    /// Maximum number of keys that one transaction of a discard handles.
     DISCARDED_KEYS_MAX: usize = "lsm.discarded_keys", 256, min 1;
     /// Size of the write buffer for a backup's log.
     BACKUP_LOG_BUFFER_BYTES: usize = "lsm.backup_log_buffer_bytes", 1 << 20, min 1;

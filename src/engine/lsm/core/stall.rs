@@ -6,7 +6,6 @@
 //! and the last memtable allow. On a cluster node the caller does both instead; see
 //! [`overdraft`](super::overdraft).
 
-use super::compaction::DeleteProgress;
 use super::state::{Core, State};
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
@@ -91,7 +90,6 @@ impl WriteStall {
             if let Err(error) = core.check_open() {
                 break Err(error);
             }
-            core.forget_deleted_corruption(state);
             if let Some(error) = core.blocking_error(state, keyspace) {
                 break Err(error.clone());
             }
@@ -126,9 +124,11 @@ impl<E: Env> Core<E> {
         knobs::FULL_MEMTABLE_BYTES.record(&self.env, is_full)
     }
 
-    /// Returns true if the tree's L0 has room for another sorted run.
+    /// Returns true if the tree's L0 has room for another sorted run. Stopped compactions lift the limit.
     pub(super) fn has_l0_room(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
-        tree.version.runs().len() < self.options.l0_stall_files || self.ignores_compaction_debt(state)
+        tree.version.runs().len() < self.options.l0_stall_files
+            || tree.damage.is_some()
+            || self.ignores_compaction_debt(state)
     }
 
     /// Returns true if writers must not wait for compactions, which are paused or blocked until corruption is repaired.
@@ -141,7 +141,7 @@ impl<E: Env> Core<E> {
         let (l0_room_bytes, pressure) = if self.ignores_compaction_debt(state) {
             (None, 0.0)
         } else {
-            (state.index.l0_room_bytes(&state.trees), state.index.pressure())
+            (state.index.l0_room_bytes(&state.trees), state.index.pressure(&state.trees))
         };
         let rate = lower_rate(self.stall.l0_rate(&self.env, l0_room_bytes), throttled_rate(pressure));
         self.stall.bytes_per_second.store(rate, Relaxed);
@@ -150,8 +150,7 @@ impl<E: Env> Core<E> {
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
     pub(super) fn blocking_error<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
-        let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree))
-            || state.corruption_delete(keyspace) == Some(DeleteProgress::Flushing);
+        let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree));
         let failure = if awaits_flush { &state.flush_error } else { state.compaction_failure(keyspace) };
         state.poisoned.as_ref().or(failure.as_ref())
     }

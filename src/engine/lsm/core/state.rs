@@ -158,7 +158,6 @@ impl<E: Env> State<E> {
     /// Re-enables compaction in all trees. Any remaining corruption will be detected again.
     pub(in crate::lsm) fn forget_compaction_failures(&mut self) {
         self.compaction_error = None;
-        self.compactions.corrupt.clear();
         for tree_state in self.trees.values_mut() {
             tree_state.damage = None;
         }
@@ -551,6 +550,10 @@ impl<E: Env> Core<E> {
         let before = std::mem::replace(&mut changed.version, version);
         let unused = before.values().without(changed.version.values());
         state.obsolete_values.extend(unused.map(Arc::clone));
+        if !flushed.is_empty() && added.iter().any(|(_, table)| table.ranges().is_some()) {
+            // A range delete may cover the corruption, so try again.
+            changed.damage = None;
+        }
         for full in flushed {
             changed.flushed = full.end.seq;
             state.flushed_memtables.push((full.memtable.downgrade(), full.memtable.bytes() as u64));

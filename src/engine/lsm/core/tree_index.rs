@@ -129,9 +129,10 @@ impl TreeIndex {
         self.l0_rooms.iter().filter(|(id, _)| is_healthy(id)).map(|(_, bytes)| *bytes).min()
     }
 
-    /// Returns the highest [`pressure`], or 0.
-    pub(super) fn pressure(&self) -> f64 {
-        self.pressures.values().copied().fold(0.0, f64::max)
+    /// Returns the highest [`pressure`] among the trees that are not corrupt, or 0.
+    pub(super) fn pressure<E: Env>(&self, trees: &SortedMap<u32, TreeState<E>>) -> f64 {
+        let is_healthy = |id: &u32| trees.get(id).is_some_and(|tree| tree.damage.is_none());
+        self.pressures.iter().filter(|(id, _)| is_healthy(id)).map(|(_, pressure)| *pressure).fold(0.0, f64::max)
     }
 }
 

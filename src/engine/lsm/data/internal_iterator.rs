@@ -10,8 +10,10 @@
 //!   scan never continues past corruption.
 
 mod merge;
+mod vec;
 
 pub use merge::MergingIterator;
+pub(crate) use vec::VecIterator;
 
 use crate::base::Result;
 use crate::base::key::Tag;
@@ -140,30 +142,17 @@ impl InternalIterator for Box<dyn InternalIterator> {
     }
 }
 
-/// A cursor over a vector, and a test that compares two cursors step by step.
+/// A test that compares two cursors step by step.
 #[cfg(test)]
 pub(crate) mod testing {
+    pub(crate) use super::VecIterator;
     use super::*;
-    use crate::base::Error;
     use crate::base::key::{SeqNum, ValueKind, compare};
     use proptest::prelude::*;
-    use std::path::Path;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// A reference implementation backed by a sorted vector.
-    pub(crate) struct VecIterator {
-        entries: Vec<(Vec<u8>, Tag, Vec<u8>)>,
-        at: Option<usize>,
-        /// Number of moves before the cursor fails.
-        pub(crate) fail_after: Option<usize>,
-    }
-
     impl VecIterator {
-        pub(crate) fn new(entries: Vec<(Vec<u8>, Tag, Vec<u8>)>) -> VecIterator {
-            VecIterator { entries, at: None, fail_after: None }
-        }
-
         /// Builds sorted, deduplicated entries from `(key, seq, is_put)` tuples. Values are filled with `source` so
         /// that tests can tell where they came from.
         pub(crate) fn sorted(raw: Vec<(Vec<u8>, u64, bool)>, source: u8) -> Vec<(Vec<u8>, Tag, Vec<u8>)> {
@@ -176,57 +165,6 @@ pub(crate) mod testing {
             entries.sort_by(|a, b| compare((&a.0, a.1), (&b.0, b.1)));
             entries.dedup_by(|a, b| (&a.0, a.1) == (&b.0, b.1));
             entries
-        }
-
-        fn move_to(&mut self, at: Option<usize>) -> Result<()> {
-            if let Some(remaining) = &mut self.fail_after {
-                if *remaining == 0 {
-                    self.at = None;
-                    return Err(Error::corruption(Path::new("vec"), 0, "fuse"));
-                }
-                *remaining -= 1;
-            }
-            self.at = at.filter(|at| *at < self.entries.len());
-            Ok(())
-        }
-
-        fn entry(&self) -> &(Vec<u8>, Tag, Vec<u8>) {
-            &self.entries[self.at.expect("valid")]
-        }
-    }
-
-    impl InternalIterator for VecIterator {
-        fn valid(&self) -> bool {
-            self.at.is_some()
-        }
-        fn seek_to_first(&mut self) -> Result<()> {
-            self.move_to(Some(0))
-        }
-        fn seek_to_last(&mut self) -> Result<()> {
-            self.move_to(self.entries.len().checked_sub(1))
-        }
-        fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-            let at = self.entries.partition_point(|entry| compare((&entry.0, entry.1), (key, tag)).is_lt());
-            self.move_to(Some(at))
-        }
-        fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-            let at = self.entries.partition_point(|entry| compare((&entry.0, entry.1), (key, tag)).is_le());
-            self.move_to(at.checked_sub(1))
-        }
-        fn next(&mut self) -> Result<()> {
-            self.move_to(self.at.map(|at| at + 1))
-        }
-        fn prev(&mut self) -> Result<()> {
-            self.move_to(self.at.and_then(|at| at.checked_sub(1)))
-        }
-        fn key(&self) -> &[u8] {
-            &self.entry().0
-        }
-        fn tag(&self) -> Tag {
-            self.entry().1
-        }
-        fn value(&self) -> &[u8] {
-            &self.entry().2
         }
     }
 

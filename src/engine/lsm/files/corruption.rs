@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 /// Recovery advice for corruption when no replica exists.
 #[doc(hidden)]
 pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
-/// Recovery advice for corrupt values in blob files.
+/// Recovery advice for corrupt tables and blob files.
 pub const REMEDY_DISCARD: &str = "restore a backup, or delete the affected keys with `DB::discard_corrupt_values` \
     or the server's CORRUPTION DISCARD, or else run `aidb repair`";
 const REMEDY_RESYNC: &str = "the repair fetches a healthy copy from another server";
@@ -42,6 +42,13 @@ pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
 pub fn is_corrupt_blob(error: &Error) -> bool {
     let name = error.damaged_file().and_then(|path| path.file_name());
     error.is_corruption() && name.is_some_and(|name| matches!(FileType::parse(name), FileType::Values(_)))
+}
+
+/// Returns whether `error` reports corruption in a table or blob file, which a discard can remove.
+pub fn is_discardable(error: &Error) -> bool {
+    let name = error.damaged_file().and_then(|path| path.file_name());
+    error.is_corruption()
+        && name.is_some_and(|name| matches!(FileType::parse(name), FileType::Table(_) | FileType::Values(_)))
 }
 
 /// Engine-wide corruption state.
@@ -66,13 +73,18 @@ impl CorruptionState {
         self.flagged_files.load(Ordering::Acquire) == 0
     }
 
-    pub(in crate::lsm) fn set_has_copies(&self, has_copies: bool) {
-        self.has_copies.store(has_copies, Ordering::Relaxed);
+    /// Sets whether other servers hold the same data, and returns the previous setting.
+    pub(in crate::lsm) fn set_has_copies(&self, has_copies: bool) -> bool {
+        self.has_copies.swap(has_copies, Ordering::Relaxed)
+    }
+
+    pub(in crate::lsm) fn has_copies(&self) -> bool {
+        self.has_copies.load(Ordering::Relaxed)
     }
 
     /// Returns whether there is corruption that a resync will repair.
     pub(in crate::lsm) fn awaits_resync(&self) -> bool {
-        !self.is_zero() && self.has_copies.load(Ordering::Relaxed)
+        !self.is_zero() && self.has_copies()
     }
 }
 
@@ -125,11 +137,11 @@ impl CorruptionFlag {
         if error.damaged_file().is_none() {
             return error;
         }
-        let has_copies = self.state.has_copies.load(Ordering::Relaxed);
+        let has_copies = self.state.has_copies();
         let advice = match has_copies {
             true => REMEDY_RESYNC,
             false if self.state.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
-            false if is_corrupt_blob(&error) => REMEDY_DISCARD,
+            false if is_discardable(&error) => REMEDY_DISCARD,
             false => WAY_OUT,
         };
         let reported = error.with_way_out(advice, has_copies);

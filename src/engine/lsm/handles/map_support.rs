@@ -6,7 +6,6 @@ use super::keyspace::Keyspace;
 use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::base::sort::SharedSort;
 use crate::env::{Env, MutexGuard};
 use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::state::State;
@@ -43,14 +42,17 @@ impl Lifetime {
 }
 
 /// An index, the key of an entry in it, and the key of that entry's row.
-type FoundEntry<E> = (Keyspace<E>, Vec<u8>, Vec<u8>);
+pub(super) type FoundEntry<E> = (Keyspace<E>, Vec<u8>, Vec<u8>);
+
+/// Returns the ID of the map that the keyspace `name` is an index of, if it is one.
+pub(super) fn map_of_index(name: &str) -> Option<u32> {
+    name.strip_prefix(INDEX_KEYSPACE_PREFIX)?.split_once('/')?.0.parse().ok()
+}
 
 /// Updates `has_indexes` for the keyspace `name`, or for its map if it is an index.
 pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
-    let map_id = match name.strip_prefix(INDEX_KEYSPACE_PREFIX) {
-        Some(rest) => rest.split_once('/').and_then(|(id, _)| id.parse().ok()),
-        None => state.index.names.get(name).copied(),
-    };
+    let is_internal = name.starts_with(INDEX_KEYSPACE_PREFIX);
+    let map_id = if is_internal { map_of_index(name) } else { state.index.names.get(name).copied() };
     let Some(map) = map_id.and_then(|id| state.trees.get(&id)) else { return };
 
     // Most databases have no index, and `find_keyspace` should stay cheap for them.
@@ -160,22 +162,17 @@ impl<E: Env> Keyspace<E> {
         recorded_version(&self.core().state.lock().index.names, self.id())
     }
 
-    /// Finds the index entries of `rows`, whose values are unreadable.
-    pub(super) fn index_entries(&self, mut rows: Vec<&[u8]>) -> Result<Vec<FoundEntry<E>>> {
-        rows.order();
+    /// Finds the index entries of the rows that `is_wanted` selects, without reading those rows.
+    pub(super) fn index_entries(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<FoundEntry<E>>> {
         let mut found = Vec::new();
         for name in self.index_names() {
             let Some(index) = self.find_index(&name) else { continue };
-            if name == REVERSE_INDEX {
-                found.extend(rows.iter().map(|row| (index.clone(), row.to_vec(), row.to_vec())));
-                continue;
-            }
-
             let mut entries = index.iter().without_caching().into_cursor()?;
             entries.seek_to_first()?;
             while entries.valid() {
-                if let Ok(row) = entries.value()
-                    && rows.binary_search(&row).is_ok()
+                let row = if name == REVERSE_INDEX { Ok(entries.key()) } else { entries.value() };
+                if let Ok(row) = row
+                    && is_wanted(row)
                 {
                     found.push((index.clone(), entries.key().to_vec(), row.to_vec()));
                 }

@@ -10,7 +10,7 @@
 //! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
 //! | `repair_by_copy` | corruption reports, scrubbing, and repair from a replica |
-//! | `corrupt_values` | finding and discarding corrupt values in blob files |
+//! | `corrupt_values`, `table_losses` | finding and discarding what corrupt blob files and tables have lost |
 //! | `resources`, `disk_usage` | the memory budget and free disk space; the size limit for files |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
@@ -49,5 +49,6 @@ pub(super) mod sizes;
 #[doc(hidden)]
 pub mod snapshot;
 mod subscribe;
+pub(crate) mod table_losses;
 #[doc(hidden)]
 pub mod txn;

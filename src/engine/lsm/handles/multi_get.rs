@@ -16,7 +16,7 @@ use crate::lsm::data::values::ValueLoader;
 use crate::lsm::metrics::counters::Counters;
 use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::ReadView;
-use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
+use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory};
 
 /// A batched lookup in progress.
 struct MultiGet<'k> {
@@ -56,9 +56,9 @@ impl<'k> MultiGet<'k> {
             entries += 1;
         })?;
         let misses = Misses { in_filter: covered().count() as u64 - passed, in_block: passed - entries };
-        if table.ranges().is_some() {
+        if table.info().ranges.is_some() {
             for lookup in covered() {
-                found[lookup.index] = under(table.cover(lookup.key, seq), found[lookup.index].take());
+                found[lookup.index] = table.decide(lookup.key, seq, found[lookup.index].take())?;
             }
         }
         Ok(misses)

@@ -1,9 +1,8 @@
 //! APIs for detecting corruption and repairing it from a replica.
 //!
-//! Normally, a compaction that hits a corrupt table stops all compactions, and writes stall once L0 is full. A
-//! [replicated](Engine::set_has_copies) engine must keep accepting writes in order to store a healthy copy, so the L0
-//! limit is lifted while it has corrupt files. The caller writes the copy under different keys, then
-//! [drops](Engine::drop_damaged) the corrupt tables without reading them.
+//! A [replicated](Engine::set_has_copies) engine does not compact around a corrupt block. It stops compacting and lifts
+//! the L0 limit, because it must keep accepting writes in order to store a healthy copy. The caller writes the copy
+//! under different keys, then [drops](Engine::drop_damaged) the corrupt tables without reading them.
 //!
 //! **Invariant:** reading corrupt data returns an error, never a stale or missing value. A table is therefore not
 //! dropped while an older snapshot exists. **Tripped by** `repair_drops_table_early`. **Checked by**
@@ -12,7 +11,7 @@
 use super::db::Engine;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::Env;
+use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::scrub::{DataFile, ScrubStatus};
 use crate::lsm::core::state::Change;
@@ -142,7 +141,12 @@ impl<E: Env> Engine<E> {
     /// Sets whether other servers hold the same data, so that the caller can repair corruption from them.
     #[doc(hidden)]
     pub fn set_has_copies(&self, has_copies: bool) {
-        self.core().cache.damage().set_has_copies(has_copies);
+        let core = self.core();
+        if core.cache.damage().set_has_copies(has_copies) && !has_copies {
+            // No resync will come, so compactions have to go around the corruption.
+            core.state.lock().forget_compaction_failures();
+            core.work.notify_all();
+        }
     }
 
     /// Lists the corrupt tables in the default keyspace.

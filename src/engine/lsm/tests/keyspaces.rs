@@ -216,9 +216,10 @@ fn memory_is_resized_while_the_engine_runs() {
 }
 
 #[test]
-fn corruption_only_blocks_writes_to_affected_keyspace() {
+fn corruption_that_stops_compactions_is_forgotten_with_its_keyspace() {
     let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
+    let compatible_with = Some(crate::Release::V0_5_0);
+    let db = DB::open(dir.path(), Options { block_cache_bytes: 0, compatible_with, ..tiny() }).unwrap();
     let cache = keyspace(&db, "cache");
     let orders = keyspace(&db, "orders");
 
@@ -235,12 +236,10 @@ fn corruption_only_blocks_writes_to_affected_keyspace() {
     bytes[30] ^= 4;
     std::fs::write(&table, bytes).unwrap();
 
-    let error = (0..200).find_map(|_| add_table(&cache).err()).expect("level 0 fills up");
-    assert!(error.is_corruption(), "{error}");
-    for _ in 0..200 {
+    for _ in 0..20 {
+        add_table(&cache).unwrap();
         add_table(&orders).unwrap();
     }
-
     assert!(db.statistics().background_error.is_some());
 
     assert!(db.drop_keyspace("cache").unwrap());

@@ -8,6 +8,7 @@ mod cold;
 mod compact_range;
 mod compact_wal;
 mod compaction;
+mod corrupt_blocks;
 mod disk_limit;
 mod early_reads;
 mod encryption;

@@ -14,6 +14,10 @@ use crate::lsm::reads::value::Value;
 impl<E: Env> SuperVersion<E> {
     /// Returns a key that no entry precedes, or else follows. If it has a value, it is the first or last entry.
     pub(in crate::lsm) fn outermost_key(&self, at_front: bool) -> Result<Option<Value>> {
+        if let Some((_, table)) = self.version.tables_with_lost().first() {
+            return Err(table.lost_error(&table.lost()[0]));
+        }
+
         let mut outermost: Option<Value> = None;
         let mut consider = |key: &[u8]| {
             if outermost.as_deref().is_none_or(|other| if at_front { key < other } else { key > other }) {

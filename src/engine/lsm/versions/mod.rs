@@ -8,6 +8,7 @@
 //! | `estimate` | key count and range size estimates |
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
 //! | `read_debt` | read-triggered compaction |
+//! | `lost` | makes reads fail where a corrupt block was |
 //! | `cached` | point lookups that never read from disk |
 //! | `early_reads` | starts the reads of many point lookups together |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
@@ -18,6 +19,7 @@ pub mod db_iter;
 mod early_reads;
 pub(crate) mod estimate;
 pub(super) mod internal_keyspaces;
+mod lost;
 mod prefix_scan;
 pub(super) mod read_debt;
 pub(super) mod skip_ranges;

@@ -358,7 +358,8 @@ pub(in crate::lsm) struct TreeState<E: Env> {
     pub(in crate::lsm) version: Arc<Version<E>>,
     /// Every entry up to this sequence number has been flushed.
     pub(in crate::lsm) flushed: SeqNum,
-    /// Corruption found by a compaction. Suspends compactions in this tree, but not in others, until it is repaired.
+    /// Corruption that a compaction could not go around. Until it is repaired or deleted, this tree has no compactions
+    /// and no limit on level 0.
     pub(in crate::lsm) damage: Option<Error>,
 }
 

@@ -55,6 +55,8 @@ pub(in crate::lsm) struct Version<E: Env> {
     runs: usize,
     /// Whether any table has range tombstones.
     has_ranges: bool,
+    /// The tables that have lost ranges, with their positions in `sorted`.
+    with_lost: Vec<(usize, Arc<Table<E>>)>,
     /// The distinct prefix filters used by the tables, newest first.
     prefix_filters: Vec<PrefixFilter>,
     /// The blob files referenced by the tables.
@@ -102,6 +104,7 @@ impl<E: Env> Version<E> {
             sorted: Vec::new(),
             runs: 0,
             has_ranges: false,
+            with_lost: Vec::new(),
             prefix_filters: Vec::new(),
             values: Arc::default(),
             debt: ReadDebt::default(),
@@ -122,7 +125,10 @@ impl<E: Env> Version<E> {
         let mut sorted: Vec<Sorted<E>> = group_into_runs(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
+        let mut with_lost = Vec::new();
         for (at, tables) in sorted.iter().enumerate() {
+            with_lost
+                .extend(tables.iter().filter(|table| !table.lost().is_empty()).map(|table| (at, Arc::clone(table))));
             for table in tables.iter().filter(|table| table.is_partitioned()) {
                 table.set_lowest(at + 1 == sorted.len());
             }
@@ -136,7 +142,16 @@ impl<E: Env> Version<E> {
         }
 
         let price = l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(knobs::READ_PRICE_MIN.get(env)));
-        Version { levels, sorted, runs, has_ranges, prefix_filters, values: Arc::default(), debt: ReadDebt::new(price) }
+        Version {
+            levels,
+            sorted,
+            runs,
+            has_ranges,
+            with_lost,
+            prefix_filters,
+            values: Arc::default(),
+            debt: ReadDebt::new(price),
+        }
     }
 
     /// Attaches the blob files that the tables refer to. Other files in `files` are ignored.
@@ -200,6 +215,12 @@ impl<E: Env> Version<E> {
         self.has_ranges
     }
 
+    /// Returns the tables that have lost ranges, each with the position of its [sorted run](Self::sorted_tables).
+    #[inline]
+    pub(super) fn tables_with_lost(&self) -> &[(usize, Arc<Table<E>>)] {
+        &self.with_lost
+    }
+
     pub(super) fn prefix_filters(&self) -> &[PrefixFilter] {
         &self.prefix_filters
     }
@@ -229,7 +250,9 @@ impl<E: Env> Version<E> {
             }
         }
 
-        for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
+        // A lost range also stands for the older entries that were dropped beneath it.
+        let is_visible = |table: &Table<E>| table.info().seq_min <= seq || !table.lost().is_empty();
+        for (at, table) in self.covering(key).filter(|(_, table)| is_visible(table)) {
             if CACHE_ONLY {
                 table.check_index_cached(key, seq)?;
             }
@@ -245,7 +268,7 @@ impl<E: Env> Version<E> {
                 self.count_misses(at, table.lane(), misses, counters);
             }
 
-            if let Some(found) = under(table.cover(key, seq), found) {
+            if let Some(found) = table.decide(key, seq, found)? {
                 return Ok(Some(found));
             }
         }
@@ -600,10 +623,17 @@ impl<E: Env> SuperVersion<E> {
 
     /// Returns a cursor positioned on `key`. The cursor is invalid if the key has no value.
     fn cursor_at(&self, key: &[u8], view: &ReadView) -> Result<Cursor> {
-        let bounds = Bounds::of_key(key);
-        let mut cursor = Cursor::new(self.merged(view, Vec::new(), &bounds), view.clone(), bounds);
-        cursor.seek(key)?;
-        Ok(cursor)
+        let seek = |iter| {
+            let mut cursor = Cursor::new(iter, view.clone(), Bounds::of_key(key));
+            cursor.seek(key).map(|()| cursor)
+        };
+        if !self.has_lost_around(key) {
+            match seek(self.merged(view, Vec::new(), &Bounds::of_key(key))) {
+                Err(error) if error.is_corruption() => {}
+                result => return result,
+            }
+        }
+        seek(self.versions_by_lookup(key, view)?)
     }
 
     /// Returns when `key` expires, if ever. `found` is its newest entry in `view`.
@@ -628,13 +658,18 @@ impl<E: Env> SuperVersion<E> {
 
     /// Merges the [`cursors`](Self::cursors) into one iterator that can also resolve blob references.
     pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<CoverSource>, bounds: &Bounds) -> MergingIterator {
+        let lost =
+            if self.version.with_lost.is_empty() { Vec::new() } else { self.lost_within(bounds, view.seq, &first) };
         let selected = self.version.runs_with_prefix(bounds, view.fill_cache);
-        if selected.as_ref().is_some_and(Vec::is_empty) && first.is_empty() && !self.has_memtable_entries(bounds) {
+        let has_no_tables = selected.as_ref().is_some_and(Vec::is_empty) && lost.is_empty();
+        if has_no_tables && first.is_empty() && !self.has_memtable_entries(bounds) {
             return MergingIterator::new(Vec::new());
         }
 
         let values = Arc::clone(&self.version.values) as Arc<dyn ValueLoader>;
-        MergingIterator::new(self.cursors(view, first, selected.as_deref(), bounds.limits())).with_values(values)
+        let mut iter = MergingIterator::new(self.cursors(view, first, selected.as_deref(), bounds.limits()));
+        iter.lost = lost;
+        iter.with_values(values)
     }
 }
 

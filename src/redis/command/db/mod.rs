@@ -111,6 +111,7 @@ pub(in crate::command) use upkeep::collection_cache::Companion;
 pub use upkeep::counts::stored_sizes;
 #[doc(hidden)]
 pub use upkeep::disk_eviction::{DiskEviction, EvictionHand};
+pub use upkeep::lost_keys::LostKey;
 pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
 #[doc(hidden)]
@@ -151,7 +152,7 @@ use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::replication::position;
-use aidb_engine::internal::ExportGuard;
+use aidb_engine::internal::{ExportGuard, is_discardable};
 use std::any::Any;
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -801,20 +802,27 @@ impl StoredState {
 pub(super) fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut orphaned = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
-        let low = vec![zone as u8];
-        let high = vec![zone as u8 + 1];
-        let mut walk = store.walk(&low, &high, false)?;
-        while let Some(key) = walk.key() {
-            let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
-            let is_known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
-            if !is_known && !orphaned.contains(&epoch) {
-                orphaned.push(epoch);
-            }
-
-            // Skip to the next epoch.
-            let (_, next) = records::epoch_range(zone, epoch);
-            walk.seek(&next)?;
+        match add_orphaned_epochs(store, layout, zone, &mut orphaned) {
+            // The databases must open for the block to be discarded. Orphans beyond it wait for a later start.
+            Err(error) if is_discardable(&error) && !layout.epochs.is_empty() => {}
+            result => result?,
         }
     }
     Ok(orphaned)
+}
+
+fn add_orphaned_epochs(store: &dyn Store, layout: &Layout, zone: Zone, orphaned: &mut Vec<u32>) -> Result<()> {
+    let mut walk = store.walk(&[zone as u8], &[zone as u8 + 1], false)?;
+    while let Some(key) = walk.key() {
+        let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
+        let is_known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
+        if !is_known && !orphaned.contains(&epoch) {
+            orphaned.push(epoch);
+        }
+
+        // Skip to the next epoch.
+        let (_, next) = records::epoch_range(zone, epoch);
+        walk.seek(&next)?;
+    }
+    Ok(())
 }

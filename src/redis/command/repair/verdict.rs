@@ -102,13 +102,14 @@ impl Evidence<'_> {
     }
 
     fn verdict(&self, raw: &[u8], value: &StoredValue<'_>, id: u64, size: u64) -> Result<Verdict> {
+        let upkeep = upkeep_of(value.header.kind);
         let mut is_consistent = true;
-        (upkeep_of(value.header.kind).check)(value, &mut |_| is_consistent = false)?;
+        (upkeep.check)(value, &mut |_| is_consistent = false)?;
         if !is_consistent {
             return Ok(Verdict::Incomplete);
         }
         if self.losses.is_empty() {
-            return Ok(if has_gaps(value, size)? { Verdict::Sparse } else { Verdict::Intact });
+            return Ok(if upkeep.has_gaps(value)? { Verdict::Sparse } else { Verdict::Intact });
         }
 
         let elements = element_range(value.epoch, id);
@@ -136,7 +137,7 @@ impl Evidence<'_> {
 
         let (oldest, newest) = self.seq_range(&elements)?;
         let may_mix_versions = newest > record_seq || element_losses.iter().any(|loss| loss.may_follow(oldest));
-        if may_mix_versions || has_gaps(value, size)? {
+        if may_mix_versions || upkeep.has_gaps(value)? {
             return Ok(Verdict::Incomplete);
         }
         Ok(if may_be_stale { Verdict::MaybeOutdated } else { Verdict::Intact })
@@ -153,14 +154,4 @@ impl Evidence<'_> {
         }
         Ok(range)
     }
-}
-
-/// Returns whether any of a value's `size` bytes are in no chunk.
-fn has_gaps(value: &StoredValue<'_>, size: u64) -> Result<bool> {
-    if !(upkeep_of(value.header.kind).may_be_sparse)(value) {
-        return Ok(false);
-    }
-    let mut stored_bytes = 0;
-    value.visit_elements(|_, chunk| stored_bytes += chunk.len() as u64)?;
-    Ok(stored_bytes < size)
 }

@@ -19,7 +19,7 @@ use crate::env::{Env, Mono};
 use crate::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
-use aidb_engine::internal::{REMEDY_DISCARD, is_corrupt_blob};
+use aidb_engine::internal::{REMEDY_DISCARD, is_discardable};
 
 /// Initial retry delay after a failed resync. It doubles up to 64 times this value.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -83,9 +83,9 @@ impl Replication {
         !self.damaged_tables().is_empty() || self.backend.aside.lock().is_some()
     }
 
-    fn has_only_corrupt_blobs(&self) -> bool {
+    fn can_discard(&self) -> bool {
         let errors = self.own_engine().map(Engine::corruption_errors).unwrap_or_default();
-        !errors.is_empty() && errors.iter().all(is_corrupt_blob)
+        !errors.is_empty() && errors.iter().all(is_discardable)
     }
 
     /// Returns the repair status or remedy for a corrupt standalone server.
@@ -94,7 +94,7 @@ impl Replication {
         let is_replaced = self.repair.state.lock().replaced.is_some();
         let words = match self.replica.role() {
             None if !self.replicas.positions().is_empty() => WAY_OUT_BY_FAILOVER,
-            None if self.has_only_corrupt_blobs() => REMEDY_DISCARD,
+            None if self.can_discard() => REMEDY_DISCARD,
             None => WAY_OUT,
             Some(_) if is_replaced => {
                 "the copy is complete, and the damaged files go once no backup or view reads them"

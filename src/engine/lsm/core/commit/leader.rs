@@ -222,10 +222,9 @@ impl<E: Env> Leader<E> {
         let is_logged_by_caller = !core.options.wal && error.is_transient();
         let joins_memtable = !matches!(batch, Batch::Large(_));
         let frees_space = *error.kind() == ErrorKind::NoSpace && joins_memtable && deletes_ranges(batch);
-        let deletes_corruption = error.is_corruption() && joins_memtable && core.state.lock().deletes_corruption(batch);
 
         // Every memtable must be able to grow, because other batches may join the group.
-        (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
+        (is_logged_by_caller || frees_space) && self.memtables.can_grow()
     }
 
     /// Dequeues the batches to commit along with `leader_commit`. Stops at a batch that is invalid, needs a MANIFEST

@@ -16,7 +16,6 @@ use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::config::budget::Budget;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::KeyspaceOptions;
-use crate::lsm::core::compaction::DeleteProgress;
 use crate::lsm::core::pipeline::Ticket;
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::core::wal_trim::laggards;
@@ -514,9 +513,7 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
 }
 
 /// Returns true if `keyspace` has room for another immutable memtable. The limit is waived if flushing would free space
-/// on a full disk, or delete corrupt data that is blocking compaction.
+/// on a full disk.
 fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
-    core.has_room(state, keyspace)
-        || core.space.must_flush_for_space(state, keyspace)
-        || state.corruption_delete(keyspace) == Some(DeleteProgress::InActiveMemtable)
+    core.has_room(state, keyspace) || core.space.must_flush_for_space(state, keyspace)
 }

@@ -7,7 +7,7 @@
 //! 3. An optional compaction, if the engine is idle.
 //! 4. A read-triggered compaction.
 //!
-//! If an input is corrupt, compactions in its keyspace stop until the data is repaired or [deleted](super::corruption).
+//! If a job cannot [go around](super::corruption) corruption in its inputs, compactions in that keyspace stop.
 
 use super::job::CompactionJob;
 use super::picker::{self, PickerInput};
@@ -76,6 +76,7 @@ impl<'a, E: Env> Compactor<'a, E> {
                         state.compaction_error = Some(error.clone());
                     } else if let Some(keyspace) = state.trees.get_mut(&compaction.tree.id) {
                         keyspace.damage = Some(error.clone());
+                        core.update_write_limits(&state);
                     }
                     drop(compaction);
                     drop(state);
@@ -167,7 +168,6 @@ impl<'a, E: Env> Compactor<'a, E> {
         // Read this before `oldest`, so that we still check again if a snapshot is dropped in between.
         let has_snapshots = self.is_idle && core.snapshots.len() > 0;
         let oldest = core.oldest_reader();
-        core.forget_deleted_corruption(state);
         let candidates = self.candidates(state);
         let trees: Vec<_> =
             candidates.iter().map(|(tree, version)| PickerInput::new(&core.env, tree, version)).collect();

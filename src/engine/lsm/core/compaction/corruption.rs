@@ -1,197 +1,201 @@
-//! Resumes compaction in a keyspace once its corrupt data has been deleted.
+//! [`Losses`]: lets a compaction go on around corrupt blocks.
 //!
-//! A compaction that hits a corrupt table stops all compactions in its keyspace, and writes fail once L0 is full. The
-//! index still bounds the keys in a corrupt block, so a range delete over these bounds proves that nobody needs it:
+//! The job [surveys](Survey) its corrupt inputs, and merges their readable blocks. It writes a [`LostRange`] in place
+//! of each corrupt one, and carries along those that its inputs already have. A lost range ends up beneath all entries
+//! of its output table, so:
 //!
-//! 1. The range delete is accepted and flushed even if writes have already stopped.
-//! 2. Compactions resume when it is in a table and every reader sees it.
-//! 3. They drop the corrupt table unread, or step over the block with [`SkipDeleted`].
+//! - Entries from older inputs are dropped if the lost block may have replaced them.
+//! - Tombstones and merge operands from newer inputs are kept even in the last level, since they apply to lost entries.
+//! - A range tombstone removes the part that it covers once every reader sees it.
 //!
-//! **Invariant:** a block is skipped only if range tombstones in tables hide every key that it could hold from every
-//! reader. **Checked by** `corrupt_block_stays_while_a_reader_may_need_it`.
-//!
-//! **Limits:** point deletes do not help, because the exact keys in the block are unknown.
+//! No lost range is written while a resync can still repair the table, or if `compatible_with` rules out the format.
+//! The keyspace's compactions then [stop](crate::lsm::versions::tree::TreeState::damage), but its writes do not.
 
 use super::plan::Compaction;
 use crate::base::concat_map::ConcatMap;
-use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, EnvCondvar};
-use crate::lsm::core::state::{Core, State};
-use crate::lsm::data::batch::WriteBatch;
-use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::ends_after;
-use crate::lsm::data::table::Table;
-use crate::lsm::versions::tree::TreeState;
-use crate::lsm::versions::version::{LevelIterator, Version};
+use crate::base::key::{SeqNum, Tag};
+use crate::base::sort::SharedSort;
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::core::state::Core;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::ranges::{Edge, successor};
+use crate::lsm::data::table::{LOST_RANGES, LostRange, Survey, Table};
+use crate::lsm::versions::version::LevelIterator;
+use crate::planted;
 use std::sync::Arc;
 
-/// Inclusive bounds on the entries lost to corruption.
-pub(in crate::lsm) struct CorruptRange {
-    first: Vec<u8>,
-    last: Vec<u8>,
-    seq_max: SeqNum,
+const REMEDY_COMPATIBLE: &str = "compaction is stopped, because compatible-with rules out the format that goes around \
+    a corrupt block: remove that setting, or discard the affected keys";
+
+/// The surveys of some corrupt tables.
+pub(in crate::lsm) struct Surveys<E: Env>(Vec<Arc<Survey<E>>>);
+
+impl<E: Env> Default for Surveys<E> {
+    fn default() -> Self {
+        Surveys(Vec::new())
+    }
 }
 
-impl CorruptRange {
-    /// Locates `error` in the inputs of `compaction`. May read an index partition.
-    pub(super) fn of<E: Env>(compaction: &Compaction<E>, error: &Error) -> Option<CorruptRange> {
-        compaction.inputs().find_map(|(_, table)| CorruptRange::in_table(table, error))
-    }
-
-    fn in_table<E: Env>(table: &Table<E>, error: &Error) -> Option<CorruptRange> {
-        let ErrorKind::Corruption { file, offset } = error.kind() else { return None };
-        if file != table.path() {
-            return None;
+impl<E: Env> Surveys<E> {
+    /// Surveys `table`. Fails if that has been done, since the table then keeps failing in new places.
+    pub(in crate::lsm) fn add(&mut self, core: &Core<E>, table: &Arc<Table<E>>) -> Result<()> {
+        if self.of(table).is_some() {
+            return Err(table.unreliable_reads());
         }
-        let (first, last) = table.key_bounds_at(*offset);
-        Some(CorruptRange { first, last, seq_max: table.info().seq_max })
+        self.0.push(Arc::new(Survey::of(table, &|| core.check_open())?));
+        Ok(())
     }
 
-    /// Returns true if the range tombstones in `version` and `memtables` hide the whole range from a reader at `seq`.
-    fn is_deleted<E: Env>(&self, version: &Version<E>, memtables: &[&AnyMemtable], seq: SeqNum) -> bool {
-        let in_tables = version.tables().filter_map(|(_, table)| table.ranges().cloned());
-        let sets: Vec<_> = in_tables.chain(memtables.iter().concat_map(|memtable| memtable.ranges())).collect();
+    fn of(&self, table: &Arc<Table<E>>) -> Option<&Arc<Survey<E>>> {
+        self.0.iter().find(|survey| Arc::ptr_eq(&survey.table, table))
+    }
 
-        let mut from = self.first.as_slice();
-        while let Some(end) = sets.iter().find_map(|set| set.covered_until(from, self.seq_max, seq)) {
-            if ends_after(end, &self.last) {
-                return true;
-            }
-            from = end;
+    /// Returns the ranges that `table` records as lost, and those of its corrupt blocks.
+    pub(in crate::lsm) fn lost_in<'a>(&'a self, table: &'a Arc<Table<E>>) -> impl Iterator<Item = &'a LostRange> {
+        table.lost().iter().chain(self.of(table).map_or(&[][..], |survey| &survey.lost))
+    }
+
+    /// Returns forward cursors that together yield the readable entries of a sorted run.
+    pub(in crate::lsm) fn cursors(&self, run: &[Arc<Table<E>>]) -> Vec<Box<dyn InternalIterator>> {
+        let surveyed = run.iter().filter_map(|table| self.of(table)).map(Survey::iter);
+        let intact: Vec<_> = run.iter().filter(|table| self.of(table).is_none()).cloned().collect();
+        let intact: Option<Box<dyn InternalIterator>> = match &intact[..] {
+            [] => None,
+            [table] => Some(Box::new(table.iter(false))),
+            _ => Some(Box::new(LevelIterator::new(intact, false))),
+        };
+        surveyed.chain(intact).collect()
+    }
+}
+
+/// An iterator over the readable entries in the inputs of a compaction, and what it lacks.
+pub(super) type MergedInputs = (MergingIterator, Losses);
+
+/// The lost ranges in the inputs of a compaction.
+#[derive(Default)]
+pub(super) struct Losses {
+    /// For each sorted run among the inputs, newest first, the ranges that are not deleted. Empty if no input has any.
+    by_run: Vec<Vec<LostRange>>,
+    /// The run that each child of the merging iterator belongs to.
+    run_of_child: Vec<usize>,
+}
+
+impl Losses {
+    /// Opens the inputs of `compaction`. Fails with their corruption if the job may not go around it.
+    pub(super) fn merge_inputs<E: Env>(
+        core: &Core<E>,
+        compaction: &Compaction<E>,
+        surveys: &Surveys<E>,
+    ) -> Result<MergedInputs> {
+        let runs = runs_by_age(compaction);
+        let mut losses = Losses::default();
+        let mut children = Vec::new();
+        for (at, run) in runs.iter().enumerate() {
+            children.append(&mut surveys.cursors(run));
+            losses.run_of_child.resize(children.len(), at);
         }
-        false
-    }
-}
 
-/// Where the range deletes covering a keyspace's corrupt data currently are.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::lsm) enum DeleteProgress {
-    InActiveMemtable,
-    Flushing,
-    Flushed,
-}
-
-impl<E: Env> State<E> {
-    /// Returns the progress of deleting the corrupt data in `keyspace`, or `None` if there is none or range deletes do
-    /// not cover it.
-    pub(in crate::lsm) fn corruption_delete(&self, keyspace: u32) -> Option<DeleteProgress> {
-        let range = self.compactions.corrupt.get(&keyspace)?;
-        let TreeState { version, memtable, immutables, .. } = self.trees.get(&keyspace)?;
-        let memtables: Vec<_> = immutables.iter().map(|full| &full.memtable).chain([&memtable.entries]).collect();
-
-        let stages = [
-            (DeleteProgress::Flushed, 0),
-            (DeleteProgress::Flushing, immutables.len()),
-            (DeleteProgress::InActiveMemtable, memtables.len()),
-        ];
-        let reached =
-            stages.into_iter().find(|(_, count)| range.is_deleted(version, &memtables[..*count], SeqNum::MAX));
-        reached.map(|(stage, _)| stage)
-    }
-
-    /// Returns true if a range delete in `batch` overlaps corrupt data that has not been deleted yet.
-    pub(in crate::lsm) fn deletes_corruption(&self, batch: &WriteBatch) -> bool {
-        batch.iter().filter(|operation| operation.kind == ValueKind::RangeDelete).any(|delete| {
-            let overlaps =
-                |range: &CorruptRange| delete.key <= &range.last[..] && ends_after(delete.value, &range.first);
-            self.compactions.corrupt.get(&delete.keyspace).is_some_and(overlaps)
-                && self.corruption_delete(delete.keyspace).is_none()
-        })
-    }
-}
-
-impl<E: Env> Core<E> {
-    /// Resumes compaction in keyspaces whose corrupt data is no longer visible to any reader.
-    pub(in crate::lsm) fn forget_deleted_corruption(&self, state: &mut State<E>) {
-        let State { trees, compactions, .. } = state;
-        compactions.corrupt.retain(|keyspace, range| {
-            let Some(tree_state) = trees.get_mut(keyspace) else { return false };
-            if range.is_deleted(&tree_state.version, &[], self.oldest_reader().seq) {
-                tree_state.damage = None;
-                self.work.notify_all();
-            }
-            tree_state.damage.is_some()
-        });
-    }
-}
-
-/// Iterates over a sorted run. Moving forward, it steps over corrupt blocks whose keys are all deleted.
-pub(super) struct SkipDeleted<E: Env> {
-    iter: LevelIterator<E>,
-    tables: Vec<Arc<Table<E>>>,
-    version: Arc<Version<E>>,
-    /// The sequence number of the oldest reader.
-    oldest: SeqNum,
-}
-
-impl<E: Env> SkipDeleted<E> {
-    pub(super) fn new(tables: &[Arc<Table<E>>], version: &Arc<Version<E>>, oldest: SeqNum) -> SkipDeleted<E> {
-        let iter = LevelIterator::new(tables.to_vec(), false);
-        SkipDeleted { iter, tables: tables.to_vec(), version: Arc::clone(version), oldest }
-    }
-
-    #[cold]
-    fn step_over(&mut self, mut error: Error) -> Result<()> {
-        let mut target = Vec::new();
-        loop {
-            let range = self.tables.iter().find_map(|table| CorruptRange::in_table(table, &error));
-            match range {
-                Some(range) if range.last >= target && range.is_deleted(&self.version, &[], self.oldest) => {
-                    target = [&range.last[..], &[0]].concat();
+        if compaction.inputs().any(|(_, table)| surveys.lost_in(table).next().is_some()) {
+            let oldest = core.oldest_reader().seq;
+            for (at, run) in runs.iter().enumerate() {
+                let mut ranges = Vec::new();
+                for (table, lost) in
+                    run.iter().concat_map(|table| surveys.lost_in(table).map(move |lost| (table, lost)))
+                {
+                    let mut parts = undeleted_parts(compaction, &runs[..at], lost, oldest);
+                    if !parts.is_empty() {
+                        allow_lost_ranges(core, table.lost_error(lost))?;
+                    }
+                    ranges.append(&mut parts);
                 }
-                _ => return Err(error),
-            }
-
-            // An iterator that has failed cannot be used again.
-            self.iter = LevelIterator::new(self.tables.clone(), false);
-            match self.iter.seek(&target, Tag::seek(SeqNum::MAX)) {
-                Ok(()) => return Ok(()),
-                Err(next) => error = next,
+                losses.by_run.push(ranges);
             }
         }
+        planted!(core.env, "lost_range_keeps_older_values" => losses.run_of_child.fill(0));
+        Ok((MergingIterator::new(children), losses))
+    }
+
+    /// Returns all lost ranges, which the outputs must record.
+    pub(super) fn ranges(&self) -> Vec<LostRange> {
+        self.by_run.concat()
+    }
+
+    /// Returns true if the current entry of `iter` is a placeholder, or may have been replaced by a lost one.
+    #[inline]
+    pub(super) fn hides(&self, iter: &MergingIterator, key: &[u8], tag: Tag) -> bool {
+        if self.by_run.is_empty() {
+            return false;
+        }
+        let newer_runs = &self.by_run[..self.run_of_child[iter.current_child()]];
+        tag.seq() == SeqNum(0) || newer_runs.iter().flatten().any(|lost| lost.may_hold(key))
+    }
+
+    /// Returns true if an entry of `key` may have been lost.
+    #[inline]
+    pub(super) fn may_hold(&self, key: &[u8]) -> bool {
+        self.by_run.iter().flatten().any(|lost| lost.may_hold(key))
     }
 }
 
-impl<E: Env> InternalIterator for SkipDeleted<E> {
-    fn valid(&self) -> bool {
-        self.iter.valid()
+/// Returns the sorted runs among the inputs, newest first.
+fn runs_by_age<E: Env>(compaction: &Compaction<E>) -> Vec<&[Arc<Table<E>>]> {
+    let mut runs = Vec::new();
+    for (level, tables) in &compaction.inputs {
+        runs.extend(tables.chunks(if *level == 0 { 1 } else { usize::MAX }).map(|run| (*level, run)));
+    }
+    runs.order_by_key(|(level, run)| (*level, std::cmp::Reverse(run[0].info().seq_max)));
+    runs.into_iter().map(|(_, run)| run).collect()
+}
+
+/// Returns the parts of `lost` that some reader can still reach. `newer` are the input runs above it.
+fn undeleted_parts<E: Env>(
+    compaction: &Compaction<E>,
+    newer: &[&[Arc<Table<E>>]],
+    lost: &LostRange,
+    oldest: SeqNum,
+) -> Vec<LostRange> {
+    let mut parts = vec![lost.clone()];
+
+    // Once a newer run's tombstone is in the same table, only its sequence number shows that it is newer.
+    let newer_sets = newer.iter().concat_map(|run| run.iter()).filter_map(|table| table.ranges());
+    for tombstone in newer_sets.concat_map(|set| set.all()).filter(|tombstone| tombstone.seq <= lost.seq_max) {
+        for mut part in LostRange::take_between(&mut parts, &tombstone.begin, &tombstone.end) {
+            part.seq_max = part.seq_max.min(SeqNum(tombstone.seq.0 - 1));
+            parts.push(part);
+        }
     }
 
-    fn seek_to_first(&mut self) -> Result<()> {
-        self.iter.seek_to_first().or_else(|error| self.step_over(error))
+    // No input has an entry within a skipped table, and the outputs must not overlap it.
+    for skipped in compaction.skipped.iter().map(|table| table.info()) {
+        let end = match skipped.high() {
+            Edge::Below(end) => end.to_vec(),
+            Edge::Through(last) => successor(last).unwrap_or_default(),
+            Edge::End => Vec::new(),
+        };
+        LostRange::take_between(&mut parts, skipped.low(), &end);
     }
 
-    fn seek_to_last(&mut self) -> Result<()> {
-        self.iter.seek_to_last()
+    let mut undeleted = Vec::new();
+    for part in parts {
+        let seq_max = part.seq_max;
+        let mut rest = vec![part];
+        for tombstones in compaction.version.tables().filter_map(|(_, table)| table.ranges()) {
+            LostRange::subtract(&mut rest, tombstones, seq_max, oldest);
+        }
+        undeleted.append(&mut rest);
     }
+    undeleted
+}
 
-    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.iter.seek(key, tag).or_else(|error| self.step_over(error))
+/// Enables the format of lost ranges, or returns `corruption` if the table has to stay as it is.
+fn allow_lost_ranges<E: Env>(core: &Core<E>, corruption: Error) -> Result<()> {
+    // A resync drops the corrupt table by its number, and relies on it holding no newer data.
+    if core.cache.damage().has_copies() {
+        return Err(corruption);
     }
-
-    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.iter.seek_for_prev(key, tag)
+    if core.options.compatible_with.is_some_and(|limit| limit < LOST_RANGES.release) {
+        return Err(corruption.with_way_out(REMEDY_COMPATIBLE, false));
     }
-
-    fn next(&mut self) -> Result<()> {
-        self.iter.next().or_else(|error| self.step_over(error))
-    }
-
-    fn prev(&mut self) -> Result<()> {
-        self.iter.prev()
-    }
-
-    fn key(&self) -> &[u8] {
-        self.iter.key()
-    }
-
-    fn tag(&self) -> Tag {
-        self.iter.tag()
-    }
-
-    fn value(&self) -> &[u8] {
-        self.iter.value()
-    }
+    core.require(LOST_RANGES)
 }

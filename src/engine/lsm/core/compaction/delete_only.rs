@@ -55,6 +55,7 @@ fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<T
 
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
     let has_expired = keyspace.tree.merged_by().is_none()
+        && table.lost().is_empty()
         && expiries.last <= oldest.time
         && info.seq_max <= oldest.seq
         && expiries.count + info.tombstones == info.entries;

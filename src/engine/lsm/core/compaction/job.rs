@@ -13,16 +13,17 @@
 //!   worst files, because the old copies occupy disk space until it finishes.
 //! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the
 //!   directory.
+//! - It goes around [corrupt blocks](super::corruption).
 //! - A compaction that fails or is interrupted removes its outputs and changes nothing.
 
-use super::corruption::{CorruptRange, SkipDeleted};
+use super::corruption::{Losses, MergedInputs, Surveys};
 use super::picker::table_options;
 use super::plan::{Compaction, Work};
 use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, slices, untouched};
 use crate::base::key::SeqNum;
 use crate::base::logging;
 use crate::base::sorted_map::SortedSet;
-use crate::base::{Result, report_panic};
+use crate::base::{Error, Result, report_panic};
 use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::config::budget::Budget;
 use crate::lsm::config::compaction_filter::Filtering;
@@ -33,13 +34,12 @@ use crate::lsm::config::options::{CompactionStyle, Options};
 use crate::lsm::core::memory::unpartitioned_bytes;
 use crate::lsm::core::state::{Change, Core, State};
 use crate::lsm::core::value_separation::Separator;
-use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{Edge, Fragments, RangeTombstones};
-use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::data::table::{LostRange, Table, TableBuilder, TableInfo};
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::metrics::timings::Timed;
-use crate::lsm::versions::version::LevelIterator;
 use crate::planted;
 use std::sync::Arc;
 
@@ -88,13 +88,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             },
         );
 
-        let corruption = result.as_ref().err().filter(|error| error.is_corruption());
-        let range = corruption.and_then(|error| CorruptRange::of(compaction, error));
-        let mut state = release();
-        if let Some(range) = range {
-            state.compactions.corrupt.insert(compaction.tree.id, range);
-        }
-        (state, result)
+        (release(), result)
     }
 
     /// Runs the compaction and emits its begin and end events.
@@ -133,7 +127,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         let _entered = span.entered();
 
         match work {
-            Work::Rewrite => self.rewrite(),
+            Work::Rewrite => self.rewrite_around_corruption(),
             Work::Move => {
                 let moved =
                     compaction.inputs().map(|(_, table)| (compaction.output_level, Arc::clone(table))).collect();
@@ -163,10 +157,33 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         Change { tree, removed, added, values, flushed: Vec::new(), filtered_after: None, ingested: None }
     }
 
-    fn rewrite(&self) -> Result<CompactionIo> {
+    /// Rewrites the inputs, and starts over whenever one of them turns out to be corrupt.
+    fn rewrite_around_corruption(&self) -> Result<CompactionIo> {
+        let CompactionJob { core, compaction, .. } = *self;
+        let mut surveys = Surveys::default();
+        // A table with lost ranges is always flagged.
+        let is_suspect =
+            |table: &Table<E>| table.lost().is_empty() && table.corruption.get().is_some_and(Error::is_corruption);
+        for (_, table) in compaction.inputs().filter(|(_, table)| is_suspect(table)) {
+            surveys.add(core, table)?;
+        }
+
+        loop {
+            let error = match self.rewrite(Losses::merge_inputs(core, compaction, &surveys)?) {
+                Err(error) if error.is_corruption() => error,
+                result => return result,
+            };
+            match compaction.inputs().find(|(_, table)| error.damaged_file() == Some(table.path())) {
+                Some((_, table)) => surveys.add(core, table)?,
+                None => return Err(error),
+            }
+        }
+    }
+
+    fn rewrite(&self, inputs: MergedInputs) -> Result<CompactionIo> {
         let CompactionJob { core, compaction, started } = *self;
         let mut outputs = Outputs::new(core, compaction);
-        let written = outputs.write();
+        let written = outputs.write(inputs);
 
         let Outputs { finished, numbers, is_cold, values, .. } = outputs;
         let filtered_after = match written {
@@ -234,6 +251,8 @@ struct Outputs<'a, E: Env> {
     last_key: Vec<u8>,
     /// Range tombstones not yet written to an output table.
     fragments: Fragments,
+    /// Lost ranges not yet written to an output table.
+    lost: Vec<LostRange>,
     /// Writes large values to blob files.
     values: Separator<'a, E>,
     finished: Vec<Arc<Table<E>>>,
@@ -330,6 +349,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             first_key,
             last_key,
             fragments,
+            lost: Vec::new(),
             values,
             finished,
             numbers,
@@ -347,30 +367,10 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
     }
 
-    /// Returns an iterator over all inputs. `oldest` is the sequence number of the oldest reader.
-    fn merged(&self, oldest: SeqNum) -> MergingIterator {
-        let version = &self.compaction.version;
-        let mut children: Vec<Box<dyn InternalIterator>> = Vec::new();
-        for (level, tables) in &self.compaction.inputs {
-            match level {
-                _ if version.has_ranges() => {
-                    for run in tables.chunks(if *level == 0 { 1 } else { usize::MAX }) {
-                        children.push(Box::new(SkipDeleted::new(run, version, oldest)));
-                    }
-                }
-                0 => {
-                    children.extend(tables.iter().map(|table| Box::new(table.iter(false)) as Box<dyn InternalIterator>))
-                }
-                _ => children.push(Box::new(LevelIterator::new(tables.clone(), false))),
-            }
-        }
-        MergingIterator::new(children)
-    }
-
     /// Writes and syncs all outputs. If the compaction filter changed or removed anything, returns the sequence number
     /// above which entries were filtered.
-    fn write(&mut self) -> Result<Option<SeqNum>> {
-        let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
+    fn write(&mut self, inputs: MergedInputs) -> Result<Option<SeqNum>> {
+        let written = self.write_all(inputs).and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
         // Close any unfinished table. The caller deletes it by file number.
         self.builder = None;
         let filtered_after = written?;
@@ -383,11 +383,10 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(filtered_after)
     }
 
-    fn write_all(&mut self) -> Result<Option<SeqNum>> {
+    fn write_all(&mut self, (mut iter, losses): MergedInputs) -> Result<Option<SeqNum>> {
         let core = self.core;
         let compaction = self.compaction;
         let readers = core.readers();
-        let oldest = readers[0].seq;
         planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
         let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
         planted!(core.env, "range_delete_ignores_snapshots" => let readers = match ranges {
@@ -407,7 +406,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             |key, run| below.expiry(key, run),
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
         );
-        let mut iter = self.merged(oldest);
+        self.lost = losses.ranges();
         let mut entries_read = 0u64;
         let mut written = 0u64;
         iter.seek_to_first()?;
@@ -423,12 +422,15 @@ impl<'a, E: Env> Outputs<'a, E> {
             let key = iter.key();
             let bottom = || {
                 planted!(core.env, "compaction_drops_tombstone_early" => return true);
-                compaction.is_bottom_for(key)
+                compaction.is_bottom_for(key) && !losses.may_hold(key)
             };
-            rewrite.add((key, iter.tag(), iter.value()), bottom, |entry| {
-                written += 1;
-                self.add(entry)
-            })?;
+            let tag = iter.tag();
+            if !losses.hides(&iter, key, tag) {
+                rewrite.add((key, tag, iter.value()), bottom, |entry| {
+                    written += 1;
+                    self.add(entry)
+                })?;
+            }
             iter.next()?;
         }
 
@@ -437,7 +439,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             self.add(entry)
         })?;
         self.split_up_to(None)?;
-        if self.builder.is_none() && !self.fragments.is_empty() {
+        if !self.fragments.is_empty() || !self.lost.is_empty() {
             self.builder(&[])?;
         }
 
@@ -552,8 +554,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             }
             self.split_points = rest;
 
-            // Start a table if this part of the key range has range tombstones but no entries.
-            if self.fragments.has_before(low) {
+            // Start a table if this part of the key range has ranges but no entries.
+            if self.fragments.has_before(low) || self.lost.iter().any(|lost| lost.begin.as_slice() < low) {
                 self.builder(&[])?;
             }
             self.finish_table(Some(low))?;
@@ -590,6 +592,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
         self.shadowed.note_ranges(&before);
         builder.add_ranges(before);
+        builder.add_lost(LostRange::take_between(&mut self.lost, &[], next.unwrap_or_default()));
         self.shadowed.store_in(&mut builder);
         if is_cut {
             core.env.reached("lsm.range_tombstone_cut");

@@ -43,23 +43,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     /// Compacts all current tables of `trees`.
     pub(in crate::lsm) fn of_all(core: &Core<E>, trees: &[Arc<Tree<E>>]) -> Result<()> {
         core.suspend_compactions(SuspendedBy::Manual)?;
-        let compact = || -> Result<()> {
+        ManualCompaction::while_suspended(core, || {
             for tree in trees {
                 ManualCompaction { core, tree }.compact_levels()?;
             }
             Ok(())
-        };
-        let result = report_panic(compact, |_| {
-            let _state = core.resume_compactions();
-        });
-        core.purge_obsolete();
-
-        let mut state = core.resume_compactions();
-        if result.is_ok() {
-            state.forget_compaction_failures();
-        }
-        drop(state);
-        result?;
+        })?;
 
         // A corrupt value cannot be encrypted again, so the caller must not retire the key of its file.
         for tree in trees {
@@ -72,6 +61,48 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             }
         }
         Ok(())
+    }
+
+    /// Rewrites the corrupt tables of `tree`, which drops their lost ranges where a range delete covers them.
+    pub(in crate::lsm) fn of_corrupt_tables(core: &Core<E>, tree: &Arc<Tree<E>>) -> Result<()> {
+        let is_corrupt = |table: &Table<E>| table.corruption.get().is_some();
+        if !tree.current().version.tables().any(|(_, table)| is_corrupt(table)) {
+            return Ok(());
+        }
+        core.flush_and_wait(Some(tree.id))?;
+
+        core.suspend_compactions(SuspendedBy::Manual)?;
+        // An output that still has lost ranges is flagged too.
+        let first_output = core.next_file.load(Ordering::Relaxed);
+        let pick = |keyspace: &PickerInput<'_, E>| {
+            let mut tables = keyspace.version.tables();
+            let (level, table) = tables.find(|(_, table)| table.info().file_no < first_output && is_corrupt(table))?;
+            let table = std::slice::from_ref(table);
+            let none_busy = RunningCompactions::default();
+            match level {
+                0 => picker::build(keyspace, 0, picker::parts_with(keyspace, table), &none_busy)
+                    .map(Compaction::rewriting),
+                _ => picker::in_place(keyspace, level, table, &none_busy),
+            }
+        };
+        ManualCompaction::while_suspended(core, || {
+            while (ManualCompaction { core, tree }).compact_picked(pick)? {}
+            Ok(())
+        })
+    }
+
+    /// Runs `compact`, and then resumes the background compactions, which the caller has suspended.
+    fn while_suspended(core: &Core<E>, compact: impl FnOnce() -> Result<()>) -> Result<()> {
+        let result = report_panic(compact, |_| {
+            let _state = core.resume_compactions();
+        });
+        core.purge_obsolete();
+
+        let mut state = core.resume_compactions();
+        if result.is_ok() {
+            state.forget_compaction_failures();
+        }
+        result
     }
 
     /// Moves the readable values out of the corrupt blob files of `tree`, and drops obsolete references to the others.
@@ -225,6 +256,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
                 || has_old_versions
                 || info.tombstones > 0
                 || info.ranges.is_some()
+                || table.corruption.get().is_some()
                 || !is_placed
                 || lacks_prefixes
         }

@@ -33,7 +33,7 @@ mod untouched;
 
 pub(in crate::lsm) use base_expiry::BaseExpiryLookup;
 pub(super) use compactor::Compactor;
-pub(in crate::lsm) use corruption::DeleteProgress;
+pub(in crate::lsm) use corruption::Surveys;
 pub(in crate::lsm) use manual::ManualCompaction;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};

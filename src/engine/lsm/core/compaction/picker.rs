@@ -267,6 +267,11 @@ fn pick_for_tombstones<E: Env>(
 ) -> Option<Compaction<E>> {
     let levels = keyspace.version.levels().iter().enumerate().skip(1);
     levels.concat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
+        // Neither a lost range nor the tombstones over it go away in the last level.
+        if !table.lost().is_empty() && level + 1 == keyspace.version.levels().len() {
+            return None;
+        }
+
         let info = table.info();
         let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
         let dead_entries = info.tombstones + expired;

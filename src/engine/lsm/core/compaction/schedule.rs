@@ -3,10 +3,8 @@
 //! **Invariant:** only one caller at a time suspends compactions. **Asserted in** `suspend`.
 
 use super::RunningCompactions;
-use super::corruption::CorruptRange;
 use super::plan::Compaction;
 use crate::base::Result;
-use crate::base::sorted_map::SortedMap;
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
 
@@ -25,18 +23,11 @@ pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     suspended_by: Option<SuspendedBy>,
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
-    /// For each keyspace where corruption has stopped compaction, the affected key range if it is known.
-    pub(in crate::lsm) corrupt: SortedMap<u32, CorruptRange>,
 }
 
 impl<E: Env> Default for CompactionSchedule<E> {
     fn default() -> CompactionSchedule<E> {
-        CompactionSchedule {
-            running: RunningCompactions::default(),
-            suspended_by: None,
-            pauses: 0,
-            corrupt: SortedMap::new(),
-        }
+        CompactionSchedule { running: RunningCompactions::default(), suspended_by: None, pauses: 0 }
     }
 }
 

@@ -103,7 +103,7 @@ impl<E: Env> Slice<'_, E> {
     /// Returns true if deletes that every reader sees free a third of the bytes, or make up a third of the entries.
     fn is_delete_heavy(&self, oldest: ReadPoint) -> bool {
         let tables = || self.tables.iter().map(|(_, table)| table);
-        let seen = || tables().filter(|table| table.info().seq_max <= oldest.seq);
+        let seen = || tables().filter(|table| table.info().seq_max <= oldest.seq && table.lost().is_empty());
         let deleted_bytes = seen().map(|table| deleted_by_table(table)).fold(0, u64::saturating_add);
         let tombstones: u64 = seen().map(|table| table.info().tombstones).sum();
         let entries: u64 = tables().map(|table| table.info().entries).sum();

@@ -58,6 +58,7 @@ fn touches<E: Env>(upper: &Arc<Table<E>>, lower: &TableInfo) -> bool {
     if lower.covers(&info.smallest.0)
         || lower.covers(&info.largest.0)
         || upper.bytes_between(lower.low(), &lower.largest.0) > 0
+        || upper.lost().iter().any(|lost| lost.overlaps(lower.low(), lower.high()))
         || upper.ranges().is_some_and(|ranges| ranges.newest_between(lower.low(), lower.high()) > SeqNum(0))
     {
         return true;

@@ -11,7 +11,7 @@
 //! since `s` if and only if its newest entry is newer than `s`, wherever that entry lies. The transaction's snapshot
 //! stays registered until the check has finished.
 //!
-//! - A range tombstone counts as an entry for every key that it covers.
+//! - A range tombstone counts as an entry for every key that it covers, and so does a lost range.
 //! - The closer a version of a key is to the active memtable, the newer it is. The first source that holds the key
 //!   therefore decides.
 //! - A memtable that was full at `s`, and a table whose newest entry existed at `s`, cannot hold newer data.
@@ -175,7 +175,8 @@ impl<E: Env> ChangeScan<'_, E> {
         let in_tables = self.tables().filter_map(|(_, table)| table.ranges()).cloned();
         let is_deleted = in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since);
         planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);
-        if is_deleted {
+        let mut lost = self.tables().concat_map(|(_, table)| table.lost());
+        if is_deleted || lost.any(|lost| lost.seq_max > self.since && lost.overlaps(low, edge)) {
             self.core.env.reached("txn.conflict_range");
             return Err(conflict(self.core, low, self.tree));
         }
@@ -207,7 +208,8 @@ impl<E: Env> ChangeScan<'_, E> {
 
         for (_, table) in self.tables().filter(|(_, table)| table.info().covers(key)) {
             let entry = table.get(key, SeqNum::MAX)?.map_or(SeqNum(0), |(tag, _)| tag.seq());
-            let newest = entry.max(table.cover(key, covered_at));
+            let lost = table.lost().iter().filter(|lost| entry == SeqNum(0) && lost.may_hold(key));
+            let newest = lost.map(|lost| lost.seq_max).fold(entry.max(table.cover(key, covered_at)), SeqNum::max);
             if newest > SeqNum(0) {
                 return Ok(newest);
             }

@@ -23,6 +23,7 @@ use crate::base::key::{Tag, same};
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
+use crate::lsm::data::table::LostRange;
 use crate::lsm::data::table::format::{common_len, head_behind};
 use crate::lsm::data::values::{Lookahead, Readahead, ValueLoader};
 use crate::lsm::reads::early_reads::ReadPlan;
@@ -56,6 +57,8 @@ pub struct MergingIterator {
     blob_reads: Cell<Option<Box<BlobReads>>>,
     /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
     covered_skips: Option<Arc<AtomicUsize>>,
+    /// The ranges in which the children lack entries, with the error for a scan that reaches them.
+    pub(in crate::lsm) lost: Vec<(LostRange, Error)>,
 }
 
 /// The state of a scan's reads from blob files.
@@ -105,6 +108,7 @@ impl MergingIterator {
             values,
             blob_reads: Cell::default(),
             covered_skips,
+            lost: Vec::new(),
         }
     }
 
@@ -127,10 +131,15 @@ impl MergingIterator {
         value
     }
 
+    /// Returns the position of the child that supplies the current entry.
+    pub(in crate::lsm) fn current_child(&self) -> usize {
+        self.heap.first().map_or(0, |current| current.child)
+    }
+
     /// Starts reading the separated values that the current child will return next.
     fn start_blob_reads(&self, values: &dyn ValueLoader, lookaheads: &mut Vec<Lookahead>) {
         lookaheads.resize_with(self.children.len(), Lookahead::default);
-        let child = self.heap.first().map_or(0, |current| current.child);
+        let child = self.current_child();
         let lookahead = &mut lookaheads[child];
 
         self.children[child].look_ahead(lookahead);
@@ -149,10 +158,10 @@ impl MergingIterator {
         plan.start();
     }
 
-    /// Returns false if there is nothing to merge.
+    /// Returns false if there is nothing to merge, and nothing is lost.
     #[inline]
     pub(in crate::lsm) fn has_children(&self) -> bool {
-        !self.children.is_empty()
+        !self.children.is_empty() || !self.lost.is_empty()
     }
 
     /// Returns true if range tombstones may hide some entries.

@@ -82,10 +82,10 @@ impl<'a> Edge<'a> {
     }
 }
 
-/// The summary of a table's range tombstones.
+/// The summary of a table's range tombstones and lost ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeInfo {
-    /// Number of tombstones, counted per fragment and sequence number.
+    /// Number of tombstones, counted per fragment and sequence number, plus the number of lost ranges.
     pub count: u64,
     /// The first key of the first tombstone.
     pub begin: Vec<u8>,
@@ -126,7 +126,7 @@ pub(in crate::lsm) fn span_of<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Op
 }
 
 /// Returns the first key after `key`, or `None` if there is none.
-fn successor(key: &[u8]) -> Option<Vec<u8>> {
+pub(in crate::lsm) fn successor(key: &[u8]) -> Option<Vec<u8>> {
     if key.len() != KEY_BYTES_MAX {
         return Some([key, b"\0"].concat());
     }

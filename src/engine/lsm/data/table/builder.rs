@@ -18,6 +18,7 @@ use super::format::{
     BlockHandle, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal, prefix_hash, put_prefix_filter,
 };
 use super::index::{separator, sole_tag};
+use super::lost::{self, LostRange};
 use super::partition::{IndexWriter, PartitionLimits, put_top_index};
 use super::{TableInfo, TableOptions};
 use crate::base::concat_map::ConcatMap;
@@ -30,7 +31,7 @@ use crate::lsm::config::knobs;
 use crate::lsm::config::options::Compression;
 use crate::lsm::config::prefix_filter::PrefixFilter;
 use crate::lsm::data::ranges::RangeInfo;
-use crate::lsm::data::ranges::format::{self as ranges, Fragment};
+use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ttl::expiries::Sample;
 use crate::lsm::data::ttl::format::decode;
 use crate::lsm::data::values::Uses;
@@ -79,6 +80,7 @@ pub struct TableBuilder<E: Env> {
     seq_min: SeqNum,
     seq_max: SeqNum,
     ranges: Vec<Fragment>,
+    lost: Vec<LostRange>,
     expiring: Sample,
     values: Uses,
     hidden_bytes: u64,
@@ -141,6 +143,7 @@ impl<E: Env> TableBuilder<E> {
             seq_min: SeqNum::MAX,
             seq_max: SeqNum(0),
             ranges: Vec::new(),
+            lost: Vec::new(),
             expiring: Sample::default(),
             values: Uses::default(),
             hidden_bytes: 0,
@@ -296,9 +299,27 @@ impl<E: Env> TableBuilder<E> {
         }
     }
 
-    /// Every table needs a point entry, so this gives one that has only range tombstones a redundant point tombstone at
-    /// its first key.
+    /// Adds lost ranges, which lie beneath the table's entries.
+    pub(in crate::lsm) fn add_lost(&mut self, ranges: Vec<LostRange>) {
+        for range in ranges {
+            self.seq_max = self.seq_max.max(range.seq_max);
+            self.seq_min = self.seq_min.min(range.seq_max);
+            self.lost.push(range);
+        }
+    }
+
+    /// Every table needs a point entry, so this gives one that has only ranges a redundant point tombstone at its first
+    /// key.
     fn add_placeholder_entry(&mut self) -> Result<()> {
+        if let Some(first) = self.lost.first() {
+            // A real tombstone would hide the loss, so use the sequence number 0, which readers ignore.
+            let key = first.begin.clone();
+            let seq_min = self.seq_min;
+            self.add(&key, Tag::new(SeqNum(0), ValueKind::Delete), &[])?;
+            self.seq_min = seq_min;
+            return Ok(());
+        }
+
         let first = self.ranges.first().expect("a table has an entry or a range tombstone");
         let key = first.begin.clone();
         let seq = first.seqs[0];
@@ -344,9 +365,9 @@ impl<E: Env> TableBuilder<E> {
         let bits_per_key = self.options.filter_bits_per_key;
         let blocks = self.index.blocks() as u64;
         let (filter, index) = if self.is_partitioned() { self.put_partitions()? } else { self.put_filter_and_index() };
-        let range_tombstones = match self.ranges.is_empty() {
+        let range_tombstones = match self.ranges.is_empty() && self.lost.is_empty() {
             true => BlockHandle { offset: self.offset(), bytes: 0 },
-            false => self.put_meta_block(|builder, out| ranges::encode(out, &builder.ranges)),
+            false => self.put_meta_block(|builder, out| lost::encode_block(out, &builder.lost, &builder.ranges)),
         };
         let smallest = self.smallest.take().expect("set with the first entry");
         let largest = (take(&mut self.last_key), self.last_tag);
@@ -354,7 +375,8 @@ impl<E: Env> TableBuilder<E> {
         let ingested_after = self.ingested_after;
         let values = self.values.to_vec();
         let expiries = take(&mut self.expiring).finish();
-        let hidden_bytes = self.hidden_bytes;
+        // Tombstones over a lost range cannot be dropped, so counting them would have the table rewritten forever.
+        let hidden_bytes = if self.lost.is_empty() { self.hidden_bytes } else { 0 };
         let last_expired = self.last_expired;
         let parts =
             Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
@@ -391,7 +413,7 @@ impl<E: Env> TableBuilder<E> {
             self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
         }
 
-        let info = footer.info(self.offset(), key_id, parts, RangeInfo::of(&self.ranges));
+        let info = footer.info(self.offset(), key_id, parts, lost::summary(RangeInfo::of(&self.ranges), &self.lost));
         planted!(self.env, "table_not_synced" => return Ok(info));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
         Ok(info)

@@ -118,7 +118,7 @@ impl FilterBuilder {
 }
 
 /// A loaded filter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
     bytes: Bytes,
     blocks: usize,
@@ -157,6 +157,11 @@ impl Filter {
         for at in [0, 64, 128, 192, BLOCK_BYTES - 1] {
             prefetch(block.wrapping_add(at));
         }
+    }
+
+    /// Returns the bytes that [`decode`](Self::decode) accepts.
+    pub(super) fn encoded(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// Returns the filter's memory in bytes.

@@ -40,7 +40,7 @@
 //!   | [8*n] u64 end of its data blocks | [4*n] u32 number of data blocks up to that end | u32 length of the index
 //!   In the footer, "filter" then spans all partitions, and "index" is the top index.
 //!
-//! range tombstones (never compressed): see `ranges::format`
+//! range tombstones (never compressed): see `ranges::format`, and `lost` for the lost ranges that may precede them
 //!
 //! properties: (varint id | varint length | bytes)*, ids ascending; unknown ids are skipped
 //!   1 smallest: u64 tag, user key     2 largest: the same

@@ -273,35 +273,6 @@ impl<E: Env> Table<E> {
         Ok(partition)
     }
 
-    /// Returns inclusive bounds on the keys in the data block or index partition at `offset`. For any other offset,
-    /// returns the bounds of the whole table.
-    pub(in crate::lsm) fn key_bounds_at(&self, offset: u64) -> (Vec<u8>, Vec<u8>) {
-        let mut bounds = (self.info().smallest.0.clone(), self.info().largest.0.clone());
-        let mut narrow = |index: &Index, at: usize| {
-            if at > 0 {
-                bounds.0 = index.key(at - 1);
-            }
-            bounds.1 = index.key(at);
-        };
-        let find = |index: &Index| (0..index.len()).find(|at| index.block(*at).offset == offset);
-
-        let resident = self.resident();
-        if let Some(at) = find(resident.index()) {
-            narrow(resident.index(), at);
-        } else if let Resident::Top(top) = resident
-            && let Some(number) = (0..top.len()).find(|number| top.data(*number).contains(&offset))
-        {
-            narrow(&top.index, number);
-            if let Ok(partition) = self.partition(top, number, false)
-                && let (index, _) = partition.separator(partition.blocks().start)
-                && let Some(at) = find(index)
-            {
-                narrow(index, at);
-            }
-        }
-        bounds
-    }
-
     /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty
     /// `end` means no upper bound. Does no I/O, so a partitioned table is measured in whole partitions.
     pub(in crate::lsm) fn bytes_between(&self, begin: &[u8], end: &[u8]) -> u64 {

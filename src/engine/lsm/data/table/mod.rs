@@ -12,21 +12,25 @@ pub mod format;
 mod index;
 mod iterator;
 mod lookup;
+mod lost;
 mod multi_get;
 mod partition;
 mod prefix;
 mod reader;
 pub mod salvage;
 mod seal;
+mod survey;
 mod zstandard;
 
 pub use crate::lsm::config::options::Compression;
 pub use builder::TableBuilder;
 pub(in crate::lsm) use compress::Backoff;
 pub use iterator::TableIterator;
+pub(in crate::lsm) use lost::{LOST_RANGES, LostRange};
 pub(in crate::lsm) use multi_get::LookupKey;
 pub(in crate::lsm) use prefix::PrefixProbe;
 pub use reader::Table;
+pub(in crate::lsm) use survey::Survey;
 
 use super::ranges::{Edge, RangeInfo, ends_after};
 use super::values::ValueUse;
@@ -90,7 +94,7 @@ pub struct TableInfo {
     pub seq_min: SeqNum,
     /// The largest sequence number.
     pub seq_max: SeqNum,
-    /// A summary of the table's range tombstones, if any. They count towards `seq_min` and `seq_max`.
+    /// A summary of the table's range tombstones and lost ranges, if any. They count towards `seq_min` and `seq_max`.
     pub ranges: Option<RangeInfo>,
     /// True if the table is in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the
     /// file.

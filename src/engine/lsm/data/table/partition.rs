@@ -73,6 +73,10 @@ impl TablePartition {
         (&self.index, at - self.first)
     }
 
+    pub(super) fn filter(&self) -> Option<&Filter> {
+        self.filter.as_ref()
+    }
+
     /// Returns false if the filter rules out `hash`.
     #[inline]
     pub(super) fn may_contain(&self, hash: u64) -> bool {

@@ -14,6 +14,7 @@ use super::filter::Filter;
 use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal, prefix_hash};
 use super::index::Index;
 use super::lookup::Resident;
+use super::lost::{self, LostRange};
 use super::partition::{TablePartition, TopIndex};
 use super::{TableInfo, TableIterator};
 use crate::base::concat_map::ConcatMap;
@@ -22,7 +23,6 @@ use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::lsm::config::prefix_filter::PrefixFilter;
-use crate::lsm::data::ranges::format as ranges;
 use crate::lsm::data::ranges::{RangeTombstones, set_of};
 use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
@@ -79,6 +79,9 @@ struct Metadata {
     resident: Resident,
     blocks: usize,
     ranges: Option<Arc<RangeTombstones>>,
+    lost: Vec<LostRange>,
+    /// The stored size of the lost ranges, most of which is their filters.
+    lost_bytes: u64,
     expiries: Option<Expiries>,
     hidden_bytes: u64,
     last_expired: u64,
@@ -97,7 +100,7 @@ impl Metadata {
     fn memory_bytes(&self) -> u64 {
         let key_bytes = self.info.smallest.0.len() + self.info.largest.0.len();
         let ranges = self.info.ranges.as_ref().map_or(0, |ranges| ranges.count);
-        (self.resident_bytes() + key_bytes + OVERHEAD_BYTES) as u64 + ranges * RANGE_BYTES
+        (self.resident_bytes() + key_bytes + OVERHEAD_BYTES) as u64 + ranges * RANGE_BYTES + self.lost_bytes
     }
 }
 
@@ -131,7 +134,7 @@ impl<E: Env> Table<E> {
         })?;
         let memory = cache.charge_pinned(meta.memory_bytes());
         let corruption = CorruptionFlag::new(&cache);
-        Ok(Table {
+        let table = Table {
             env: env.clone(),
             file,
             path: path.to_path_buf(),
@@ -145,7 +148,12 @@ impl<E: Env> Table<E> {
             is_lowest: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             _memory: memory,
-        })
+        };
+        if let Some(lost) = table.lost().first() {
+            // This flags the table, so that the loss stays reported until it is discarded.
+            table.lost_error(lost);
+        }
+        Ok(table)
     }
 
     /// Opens the table that a MANIFEST describes as `info`.
@@ -214,6 +222,23 @@ impl<E: Env> Table<E> {
     /// Returns the range tombstones.
     pub(in crate::lsm) fn ranges(&self) -> Option<&Arc<RangeTombstones>> {
         self.meta.ranges.as_ref()
+    }
+
+    /// Returns the ranges of corrupt blocks that compactions have gone around.
+    #[inline]
+    pub(in crate::lsm) fn lost(&self) -> &[LostRange] {
+        &self.meta.lost
+    }
+
+    /// Flags the table, and returns the error for a read that reaches `lost`.
+    #[cold]
+    pub(in crate::lsm) fn lost_error(&self, lost: &LostRange) -> Error {
+        let (file_no, offset) = lost.origin;
+        if file_no == self.meta.info.file_no {
+            return self.damaged(offset, "the block is unreadable");
+        }
+        let what = format_args!("some entries are missing, because table {file_no} had a corrupt block at this offset");
+        self.corruption.note(Error::corruption(&self.path, offset, what))
     }
 
     /// Returns the rule by which key prefixes were added to the table's filter.
@@ -295,7 +320,7 @@ impl<E: Env> Table<E> {
     /// Reads the whole file again and checks everything: checksums, order, counts, filter, index.
     ///
     /// # Errors
-    /// The first corruption found, with its file and offset.
+    /// The first corruption found, with its file and offset. A lost range counts as corruption.
     pub fn verify(&self) -> Result<TableInfo> {
         self.verify_paced(&mut |_| Ok(()))
     }
@@ -303,6 +328,10 @@ impl<E: Env> Table<E> {
     /// Like [`verify`](Self::verify). Calls `before` with each data block's end offset before reading it, so that the
     /// caller can throttle or cancel the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
+        if let Some(lost) = self.lost().first() {
+            return Err(self.lost_error(lost));
+        }
+
         let file = &self.file;
         let path = self.path.as_path();
         let (footer, version, footer_offset) =
@@ -485,7 +514,7 @@ impl<E: Env> Table<E> {
     }
 
     /// Returns the seal of the table's blocks.
-    fn seal(&self) -> Seal<'_> {
+    pub(super) fn seal(&self) -> Seal<'_> {
         seal_of(&self.env, self.meta.info.file_no, self.key.as_ref())
     }
 
@@ -594,16 +623,16 @@ fn read_metadata(
         return Err(at(footer.index)("the index does not match the properties"));
     }
 
-    let ranges = match footer.range_tombstones.bytes {
-        0 => None,
+    let (lost, ranges) = match footer.range_tombstones.bytes {
+        0 => (Vec::new(), None),
         _ => {
             let handle = footer.range_tombstones;
-            let fragments = ranges::decode(&part(handle)?).map_err(at(handle))?;
+            let (lost, fragments) = lost::decode_block(&part(handle)?).map_err(at(handle))?;
             let seqs = footer.seq_min..=footer.seq_max;
             if fragments.iter().concat_map(|fragment| &fragment.seqs).any(|seq| !seqs.contains(seq)) {
                 return Err(at(handle)("a range tombstone does not match the footer's sequence numbers"));
             }
-            set_of(&fragments).map(Arc::new)
+            (lost, set_of(&fragments).map(Arc::new))
         }
     };
 
@@ -612,12 +641,15 @@ fn read_metadata(
     let expiries = properties.expiries;
     let hidden_bytes = properties.hidden_bytes;
     let last_expired = properties.last_expired;
-    let info = footer.info(file_bytes, key_id, properties, ranges.as_ref().map(|ranges| ranges.info()));
+    let summary = lost::summary(ranges.as_ref().map(|ranges| ranges.info()), &lost);
+    let info = footer.info(file_bytes, key_id, properties, summary);
     Ok(Metadata {
         info,
         resident,
         blocks: footer.blocks as usize,
         ranges,
+        lost_bytes: if lost.is_empty() { 0 } else { footer.range_tombstones.bytes },
+        lost,
         expiries,
         hidden_bytes,
         last_expired,

@@ -14,11 +14,12 @@ use super::TableInfo;
 use super::block::Block;
 use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, Properties, Seal};
 use super::index::Index;
+use super::lost::{self, LostRange};
 use super::partition::TopIndex;
 use crate::base::key::{Tag, compare};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
-use crate::lsm::data::ranges::format::{self as ranges, Fragment};
+use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ranges::set_of;
 use crate::lsm::files::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
 use std::ops::Range;
@@ -54,6 +55,7 @@ pub struct Salvage<E: Env> {
     index: Option<Vec<BlockHandle>>,
     properties: Option<Properties>,
     ranges: Vec<Fragment>,
+    lost: Vec<LostRange>,
     problems: Vec<Problem>,
 }
 
@@ -77,6 +79,7 @@ impl<E: Env> Salvage<E> {
             index: None,
             properties: None,
             ranges: Vec::new(),
+            lost: Vec::new(),
             problems: Vec::new(),
         };
         salvage.read_footer();
@@ -98,7 +101,7 @@ impl<E: Env> Salvage<E> {
 
     /// Returns the table's metadata, if the footer and properties are readable.
     pub fn info(&self) -> Option<TableInfo> {
-        let ranges = set_of(&self.ranges).map(|set| set.info());
+        let ranges = lost::summary(set_of(&self.ranges).map(|set| set.info()), &self.lost);
         let key_id = self.key.as_ref().map_or(0, |key| key.header().key_id);
         Some(self.footer.as_ref()?.info(self.file_bytes, key_id, self.properties.clone()?, ranges))
     }
@@ -107,6 +110,11 @@ impl<E: Env> Salvage<E> {
     /// were read.
     pub fn ranges(&self) -> &[Fragment] {
         &self.ranges
+    }
+
+    /// Returns true if the table has lost ranges, in which case an entry with sequence number 0 is a placeholder.
+    pub(in crate::lsm) fn has_lost_ranges(&self) -> bool {
+        !self.lost.is_empty()
     }
 
     /// Returns the corruption found so far.
@@ -218,8 +226,8 @@ impl<E: Env> Salvage<E> {
         let part = |handle: BlockHandle| self.unsealed(handle);
         let properties = part(footer.properties).and_then(|bytes| Ok(Properties::decode(&bytes)?));
         let ranges = match footer.range_tombstones.bytes {
-            0 => Ok(Vec::new()),
-            _ => part(footer.range_tombstones).and_then(|bytes| Ok(ranges::decode(&bytes)?)),
+            0 => Ok((Vec::new(), Vec::new())),
+            _ => part(footer.range_tombstones).and_then(|bytes| Ok(lost::decode_block(&bytes)?)),
         };
         let has_filter = footer.filter.bytes > 0 && !self.is_partitioned;
         let filter = if has_filter { part(footer.filter).map(|_| ()) } else { Ok(()) };
@@ -229,7 +237,7 @@ impl<E: Env> Salvage<E> {
         }
 
         match ranges {
-            Ok(ranges) => self.ranges = ranges,
+            Ok(ranges) => self.set_ranges(ranges),
             Err(what) => {
                 self.problem(footer.range_tombstones, format!("range tombstones (deleted keys may reappear): {what}"))
             }
@@ -243,6 +251,23 @@ impl<E: Env> Salvage<E> {
         if let Err(what) = filter {
             self.problem(footer.filter, format!("filter: {what}"));
         }
+    }
+
+    /// Keeps the table's range tombstones, and reports its lost ranges as problems.
+    fn set_ranges(&mut self, (lost, fragments): (Vec<LostRange>, Vec<Fragment>)) {
+        self.ranges = fragments;
+        if !self.lost.is_empty() {
+            return;
+        }
+        self.problems.extend(lost.iter().map(|range| Problem {
+            offset: range.origin.1,
+            bytes: 0,
+            what: format!("table {} had a corrupt block at this offset", range.origin.0),
+            after: Some(range.begin.strip_suffix(&[0]).unwrap_or(&range.begin).to_vec()),
+            before: Some(range.end.clone()).filter(|end| !end.is_empty()),
+            loses_entries: true,
+        }));
+        self.lost = lost;
     }
 
     /// Returns the data block positions for an unpartitioned table.
@@ -314,8 +339,8 @@ impl<E: Env> Salvage<E> {
                     // No other metadata block can be mistaken for range tombstones. The filter, index and properties
                     // would decode to a fragment whose sequence number is missing or 0, and partitions and the top
                     // index start with an index.
-                    if let Ok(ranges) = ranges::decode(&payload) {
-                        self.ranges = ranges;
+                    if let Ok(ranges) = lost::decode_block(&payload) {
+                        self.set_ranges(ranges);
                     }
                 }
             }

@@ -29,6 +29,7 @@
 //! resolver.
 
 mod attempts;
+mod discard;
 mod own_hints;
 mod retry;
 mod rows;
@@ -62,7 +63,6 @@ use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::MergingIterator;
 use crate::lsm::data::ranges::{CoverSource, Edge, Layer, RangeTombstones, span_of};
 use crate::lsm::data::ttl;
-use crate::lsm::files::corruption::is_corrupt_blob;
 use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadObserver, ReadView, Source, TXN_SEQ};
 use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
@@ -652,19 +652,6 @@ impl<E: Env> Transaction<E> {
             _ => self.get_expiring(tree, key)?.1,
         };
         Ok(expiry.map(|expiry| ttl::format::time_left(expiry, self.engine.clock())))
-    }
-
-    /// Deletes `key` if its value is corrupt, and returns whether it did. The commit conflicts if the key is rewritten.
-    pub(super) fn delete_if_corrupt(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<bool> {
-        match self.get_at(tree, key) {
-            Err(error) if is_corrupt_blob(&error) => {}
-            read => return read.map(|_| false),
-        }
-
-        // A failed read is not in the read set yet.
-        self.reads.lock().cover(tree, key, Edge::Through(key))?;
-        self.write(tree, Operation { keyspace: tree.id, kind: ValueKind::Delete, key, value: &[] })?;
-        Ok(true)
     }
 
     fn default_tree(&self) -> &Arc<Tree<E>> {

@@ -91,7 +91,7 @@ pub struct Cursor {
     operands: Vec<Operand>,
     /// When the current value expires. Only set in [`Direction::Merged`].
     merged_expiry: Option<u64>,
-    /// The key where the current move started. Only set if there is a read observer.
+    /// The key where the current move started. Only set if the cursor [tracks its ranges](Self::tracks_ranges).
     origin: Vec<u8>,
     tombstone_run: TombstoneRun,
     failed: Option<Error>,
@@ -329,9 +329,15 @@ impl Cursor {
         })
     }
 
-    /// Saves the current key as the start of the next move, if there is a read observer.
+    /// Returns true if the range of each move matters, because there is a read observer or a lost range.
+    #[inline]
+    fn tracks_ranges(&self) -> bool {
+        self.view.recorder.is_some() || !self.iter.lost.is_empty()
+    }
+
+    /// Saves the current key as the start of the next move.
     fn save_origin(&mut self) {
-        if self.view.recorder.is_none() {
+        if !self.tracks_ranges() {
             return;
         }
         let mut origin = std::mem::take(&mut self.origin);
@@ -340,16 +346,28 @@ impl Cursor {
         self.origin = origin;
     }
 
-    /// Tells the read observer that everything from `from` to the current entry or the upper bound was read.
+    /// Records that everything from `from` to the current entry or the upper bound was read.
     fn record_forward(&self, from: &[u8]) -> Result<()> {
-        let Some(recorder) = &self.view.recorder else { return Ok(()) };
-        recorder.record_range(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.upper_bound() })
+        if !self.tracks_ranges() {
+            return Ok(());
+        }
+        self.record_range(from, if self.valid { Edge::Through(self.key()) } else { self.bounds.upper_bound() })
     }
 
-    /// Tells the read observer that everything from `from` back to the current entry or the lower bound was read.
+    /// Records that everything from `from` back to the current entry or the lower bound was read.
     fn record_backward(&self, from: Edge<'_>) -> Result<()> {
-        let Some(recorder) = &self.view.recorder else { return Ok(()) };
-        recorder.record_range(if self.valid { self.key() } else { &self.bounds.low }, from)
+        if !self.tracks_ranges() {
+            return Ok(());
+        }
+        self.record_range(if self.valid { self.key() } else { &self.bounds.low }, from)
+    }
+
+    /// Fails if entries are lost between `low` and `edge`, and otherwise tells the read observer.
+    fn record_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+        if let Some((_, error)) = self.iter.lost.iter().find(|(lost, _)| edge.holds(low) && lost.overlaps(low, edge)) {
+            return Err(error.clone());
+        }
+        self.view.recorder.as_ref().map_or(Ok(()), |recorder| recorder.record_range(low, edge))
     }
 
     /// Moves the cursor by calling `movement`. An error invalidates the cursor permanently.

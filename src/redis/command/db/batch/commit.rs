@@ -310,6 +310,17 @@ impl<E: Env> Batch<'_, E> {
         work.changed = true;
     }
 
+    /// Makes the batch consist of raw `writes`, which change the key counts by `deltas`. Clients must assume that any
+    /// key has changed. The batch must hold the exclusive lock.
+    pub(in crate::command::db) fn repair(&mut self, writes: WriteBatch, deltas: Vec<Delta>) {
+        self.is_load = true;
+        let work = &mut self.plan.work;
+        work.writes = writes;
+        work.records.deltas = deltas;
+        work.output.exchanged = true;
+        work.changed = true;
+    }
+
     /// Writes a batch that changes no epoch.
     fn write_counted(&mut self) -> Result<Position, Error> {
         let work = &mut self.plan.work;

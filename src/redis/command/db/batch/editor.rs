@@ -6,7 +6,7 @@ use super::ctx::Ctx;
 use crate::command::Failure;
 use crate::command::model::format;
 use crate::lsm::Value;
-use aidb_engine::internal::is_corrupt_blob;
+use aidb_engine::internal::is_discardable;
 use aidb_store::internal::Edit;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
@@ -101,7 +101,7 @@ impl ElementEditor<'_, '_> {
         let (low, high) = format::element_range(self.ctx.epoch, id);
         match self.delete_singly(&low, &high, usize::MAX) {
             // A range delete does not have to read the members.
-            Err(Failure::Store(error)) if is_corrupt_blob(&error) => self.delete_collection(id),
+            Err(Failure::Store(error)) if is_discardable(&error) => self.delete_collection(id),
             deleted => deleted?,
         }
         Ok(())

@@ -118,8 +118,15 @@ impl<E: Env> Following<E> {
 
         if has_master {
             let turn = propagator.stream().turn();
-            let history = stream_history(&*self.store)?.unwrap_or_else(|| History::new(id));
-            propagator.write_records(&turn, Some(&History { master, ..history }), None)?;
+            let (history, position) = match stream_state(&*self.store) {
+                // A master has both records in memory, so a corrupt block must not keep it from failing over.
+                Err(error) if error.is_corruption() && propagator.stream().is_on() => {
+                    let (history, position) = turn.state();
+                    (history, Some(position))
+                }
+                _ => (stream_history(&*self.store)?.unwrap_or_else(|| History::new(id)), None),
+            };
+            propagator.write_records(&turn, Some(&History { master, ..history }), position)?;
         } else if stream_state(&*self.store)?.is_some() {
             // Write commands are still being rejected, so no write can be in progress.
             propagator.take_over(id)?;

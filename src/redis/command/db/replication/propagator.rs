@@ -62,7 +62,7 @@ pub struct ReplicaCopy<E: Env> {
 
 /// A stream that is suspended while all data is replaced.
 #[must_use = "replication stays suspended until `end` is called"]
-pub(super) struct SuspendedStream<'p, E: Env> {
+pub(in crate::command::db) struct SuspendedStream<'p, E: Env> {
     propagator: &'p Propagator<E>,
     /// The stream's state, if it was active. Holding the turn blocks all other writes.
     state: Option<(Turn<'p, E>, History, StreamPosition)>,
@@ -70,12 +70,12 @@ pub(super) struct SuspendedStream<'p, E: Env> {
 
 impl<E: Env> SuspendedStream<'_, E> {
     /// Returns whether the stream was active when it was suspended.
-    pub(super) fn was_on(&self) -> bool {
+    pub(in crate::command::db) fn was_on(&self) -> bool {
         self.state.is_some()
     }
 
     /// Ends the suspension, resuming the old stream unless the data was replaced.
-    pub(super) fn end(self, is_replaced: bool) {
+    pub(in crate::command::db) fn end(self, is_replaced: bool) {
         let Some((_turn, history, position)) = self.state else { return };
         if !is_replaced {
             self.propagator.begin_stream(position, history);
@@ -387,7 +387,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
-    pub(super) fn suspend(&self) -> SuspendedStream<'_, E> {
+    pub(in crate::command::db) fn suspend(&self) -> SuspendedStream<'_, E> {
         let turn = self.stream.turn();
         let was_on = self.stream.is_on();
         let (history, position) = turn.state();
@@ -425,7 +425,7 @@ impl<E: Env> Propagator<E> {
 
     /// Returns the initial position and history for a master's stream with a new `id`, continuing from the `previous`
     /// stream if there was one.
-    pub(super) fn next_stream(
+    pub(in crate::command::db) fn next_stream(
         &self,
         previous: Option<(StreamPosition, History)>,
         id: ReplicationId,
@@ -440,7 +440,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Starts the stream at the data's `position`. No write may be in progress.
-    pub(super) fn begin_stream(&self, position: StreamPosition, history: History) {
+    pub(in crate::command::db) fn begin_stream(&self, position: StreamPosition, history: History) {
         self.stream.prepare(position.offset, Some(&history));
         self.stream.begin(history, position);
     }

@@ -25,7 +25,11 @@ pub(in crate::command::db) fn has_stream(store: &dyn Store) -> Result<bool> {
 }
 
 /// Adds the history and, if given, the position to `writes`. Deletes both if `history` is `None`.
-pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, position: Option<StreamPosition>) {
+pub(in crate::command::db) fn put_records(
+    writes: &mut WriteBatch,
+    history: Option<&History>,
+    position: Option<StreamPosition>,
+) {
     let Some(history) = history else {
         writes.delete(HISTORY_KEY);
         writes.delete(POSITION_KEY);

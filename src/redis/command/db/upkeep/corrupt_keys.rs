@@ -1,36 +1,103 @@
-//! Finds and deletes the keys that have a corrupt value in a blob file, for the server's `CORRUPTION` command.
+//! Finds and deletes the keys that corrupt blob files and table blocks have cost, for the `CORRUPTION` command.
 //!
 //! The engine's own discard would delete a single chunk or member, which leaves zeros in a string or a wrong length in
-//! a collection. So the whole key is deleted here, in a batch that replicas and clients see as a `DEL`.
+//! a collection. So whole keys are deleted here:
+//!
+//! - A key with a corrupt value in a blob file goes in a batch that replicas and clients see as a `DEL`.
+//! - The [keys of corrupt blocks](super::lost_keys) go in one batch under the exclusive lock. Some have no name, so it
+//!   starts a new replication stream and outdates the command log, as a load does.
 //!
 //! **Invariant:** a key is deleted only if it is still unreadable under its lock. **Checked by**
 //! `corrupt_keys_of_every_type_are_found_and_deleted`.
 
+use super::lost_keys::{LostKey, LostKeys};
+use super::surviving::Surviving;
 use crate::base::{Error, Result};
 use crate::command::Failure;
+use crate::command::db::locks::locking::Scope;
+use crate::command::db::replication::stream_records::put_records;
 use crate::command::db::{Context, Ctx, Databases, Plan, damaged, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
 use crate::env::Env;
-use aidb_engine::internal::is_corrupt_blob;
+use crate::replication::ReplicationId;
+use aidb_engine::internal::{TableLosses, is_corrupt_blob};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const BECAME_REPLICA: &str = "this server has become a replica";
 
 impl<E: Env> Databases<E> {
-    /// Reads a snapshot of all data, and returns the database and name of each key with a corrupt value.
+    /// Reads a snapshot of all data, and returns the keys that have a corrupt value or are affected by `losses`.
     ///
     /// # Errors
-    /// An I/O error, or corruption in a table.
-    pub(crate) fn corrupt_keys(&self) -> Result<Vec<(usize, Vec<u8>)>> {
+    /// An I/O error, or corruption in a table that `losses` does not account for.
+    pub(crate) fn corrupt_keys(&self, losses: Option<&TableLosses<E>>) -> Result<Vec<LostKey>> {
         let state = self.locks.layout();
         let epochs = state.layout().epochs;
-        let store = self.store.freeze()?;
+        let mut store = self.store.freeze()?;
         drop(state);
 
-        let mut found = Vec::new();
-        for (db, epoch) in epochs.into_iter().enumerate().take(self.count()) {
-            found.extend(corrupt_keys_in(&*store, epoch)?.into_iter().map(|key| (db, key)));
+        let mut found = BTreeSet::new();
+        let mut unnamed = Vec::new();
+        if let Some(losses) = losses {
+            let view = Surviving::new(store, losses)?;
+            unnamed = LostKeys::find(&view, &epochs, self.upkeep_of, self.names.is_maintained())?.keys;
+            found.extend(unnamed.extract_if(.., |(_, name)| name.is_some()));
+            store = Arc::new(view);
         }
-        Ok(found)
+        for (db, epoch) in epochs.into_iter().enumerate().take(self.count()) {
+            found.extend(corrupt_keys_in(&*store, epoch)?.into_iter().map(|key| (db, Some(key))));
+        }
+        Ok(found.into_iter().chain(unnamed).collect())
+    }
+
+    /// Deletes the keys that `losses` affects, calls `notify` under the exclusive lock, and returns them. A replication
+    /// stream continues under the new `id`, which forces a full resync on every replica.
+    ///
+    /// # Errors
+    /// Fails on a storage error, or if these databases follow a master. Nothing has changed then.
+    pub(crate) fn discard_lost_keys(
+        &self,
+        losses: &TableLosses<E>,
+        id: ReplicationId,
+        context: Context,
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<Vec<LostKey>> {
+        let mut plan = Plan::new();
+        plan.locks.raise(Scope::Layout);
+        let mut batch = self.begin(&mut plan, context);
+        let _term = self.following.lock_term();
+        if self.following.has_master() {
+            return Err(Error::invalid_argument(BECAME_REPLICA));
+        }
+
+        let epochs: Vec<u32> = (0..self.count()).map(|db| batch.ctx(db).epoch).collect();
+        let view = Surviving::new(Arc::clone(&self.store), losses)?;
+        let LostKeys { keys, mut writes, deltas } =
+            LostKeys::find(&view, &epochs, self.upkeep_of, self.names.is_maintained())?;
+
+        let suspended = self.propagator.suspend();
+        let (position, history) = suspended.was_on().then(|| self.propagator.next_stream(None, id)).unzip();
+        put_records(&mut writes, history.as_ref(), position);
+        batch.repair(writes, deltas);
+        let committed = batch.commit_and_notify(|plan| {
+            self.companions.forget();
+            self.due.lower_to(0);
+            for db in 0..epochs.len() {
+                self.locks.watchers().raise_all(db, &mut |_, _| true);
+            }
+            if let Some(log) = self.propagator.log().get() {
+                log.outdate();
+            }
+            if let Some((position, history)) = position.zip(history) {
+                self.propagator.begin_stream(position, history);
+            }
+            notify(plan);
+        });
+        suspended.end(committed.is_ok());
+        committed.map_err(|failure| failure.error().clone())?;
+        Ok(keys)
     }
 
     /// Deletes `key` if it has a corrupt value, calls `notify` under its lock, and returns whether it was deleted.
@@ -48,7 +115,7 @@ impl<E: Env> Databases<E> {
         plan.add_key(key);
         let mut batch = self.begin(&mut plan, context);
         if self.following.has_master() {
-            return Err(Error::invalid_argument("this server has become a replica"));
+            return Err(Error::invalid_argument(BECAME_REPLICA));
         }
 
         batch.begin_command();

@@ -11,11 +11,13 @@ pub(super) mod disk_eviction;
 pub(super) mod ids;
 pub(super) mod last_use;
 pub(super) mod leftovers;
+pub(super) mod lost_keys;
 pub(super) mod maintain;
 pub(super) mod maxmemory;
 pub(super) mod next_expiry;
 mod readable;
 pub(super) mod recount;
+mod surviving;
 pub(super) mod uses;
 
 use super::features::Feature;
@@ -73,6 +75,14 @@ impl Upkeep {
         may_be_sparse: |_| false,
         check: |_, _| Ok(()),
     };
+
+    /// Returns whether a split value that is measured in bytes has any that are in no chunk.
+    pub(in crate::command) fn has_gaps(&self, value: &StoredValue<'_>) -> Result<bool> {
+        let Some((_, size)) = value.header.split.filter(|_| (self.may_be_sparse)(value)) else { return Ok(false) };
+        let mut stored_bytes = 0;
+        value.visit_elements(|_, chunk| stored_bytes += chunk.len() as u64)?;
+        Ok(stored_bytes < size)
+    }
 }
 
 /// A committed value that is being checked.

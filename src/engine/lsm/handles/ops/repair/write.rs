@@ -274,9 +274,13 @@ impl<E: Env> RepairWriter<'_, E> {
 
         let mut builder = None;
         let mut key = Vec::new();
+        let has_placeholder = salvage.has_lost_ranges();
         salvage.blocks(&mut |_, block| {
             for at in 0..block.len() {
                 let Ok((tag, value)) = block.read(at, &mut key) else { return Ok(()) };
+                if has_placeholder && tag.seq() == SeqNum(0) {
+                    continue;
+                }
                 // Lost values have already been reported.
                 let Ok((tag, value)) = self.values.keep(&key, tag, &block.bytes()[value]) else { continue };
                 let builder = match &mut builder {
