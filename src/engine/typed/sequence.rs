@@ -37,9 +37,9 @@ const MARGIN: u64 = 1 << 40;
 /// # After a restore
 /// A restored backup or a checkpoint cannot know which IDs the original has returned since. Each of its sequences
 /// therefore jumps once, to about 2<sup>61</sup> by the clock, which fits an `i64` but not a JavaScript number. The
-/// same happens after a repair that may have lost writes, and after `aidb import-map` has loaded a sequence or added
-/// integer keys. If you know the highest ID that was ever returned and prefer small IDs, call `next` once, drop the
-/// handle, and put that ID into the [sequence's map](Engine::sequence).
+/// same happens after a repair or discard that may have lost its value, and after `aidb import-map` has loaded a
+/// sequence or added integer keys. If you know the highest ID that was ever returned and prefer small IDs, call `next`
+/// once, drop the handle, and put that ID into the [sequence's map](Engine::sequence).
 ///
 /// ```
 /// # use aidb_engine as aidb;

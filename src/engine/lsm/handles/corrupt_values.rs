@@ -195,6 +195,11 @@ impl<E: Env> Engine<E> {
     /// Deletes `range` except for its readable keys, in several transactions. Returns the lost keys that have a name.
     fn discard_range(&self, losses: &TableLosses<E>, range: &CorruptRange) -> Result<Vec<CorruptValue>> {
         let tree = &losses.tree;
+        // A sequence keeps its value under the empty key of a map, and would otherwise start again at 1.
+        if range.contains(b"") && !tree.name.is_empty() && self.find_keyspace(CATALOG_KEYSPACE).is_some() {
+            self.record_rollback()?;
+        }
+
         let entries = self.index_entries(tree, &|row| range.contains(row))?;
         let keys_max = knobs::DISCARDED_KEYS_MAX.get(self.env());
 

@@ -412,3 +412,19 @@ fn a_discard_leaves_indexes_consistent() {
         assert_eq!(map.iter().map(Result::unwrap).count(), KEYS as usize - lost_rows);
     }
 }
+
+#[test]
+fn a_sequence_skips_ahead_once_its_value_is_discarded() {
+    let dir = TempDir::new().unwrap();
+    let db = DB::open(dir.path(), manual()).unwrap();
+    let next_id = || db.sequence("ids").unwrap().next();
+    for id in 1..=2 {
+        assert_eq!(next_id().unwrap(), id);
+        db.flush().unwrap();
+    }
+
+    corrupt_block(tables(dir.path()).last().unwrap(), &manual(), 0);
+    assert!(next_id().unwrap_err().is_corruption());
+    db.discard_corrupt_values().unwrap();
+    assert!(next_id().unwrap() > 2);
+}
