@@ -128,6 +128,7 @@ fn start_unless_running(
 fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
     if tick.is_multiple_of(TICKS_PER_SECOND) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
+        server.check_data_dir();
         server.backend.probe_writes();
         server.replication.advance_repair();
 

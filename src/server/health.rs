@@ -37,6 +37,9 @@ impl Server {
     }
 
     fn damage(&self) -> Option<String> {
+        if let Some(error) = self.deletion() {
+            return Some(error.to_string());
+        }
         if self.backend.needs_restart() {
             return Some("the disk has failed, and writes are refused until a restart".to_owned());
         }

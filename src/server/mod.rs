@@ -29,6 +29,7 @@ mod cluster;
 mod commands;
 pub mod config;
 mod cron;
+mod data_dir;
 mod error;
 pub mod flags;
 mod health;
@@ -193,6 +194,7 @@ pub struct Server {
     http: http::HttpState,
     /// A standalone server's most recently computed health.
     health: Mutex<NodeHealth>,
+    data_dir: data_dir::DataDir,
     samples: commands::info::ProcessSamples,
     /// The addresses bound at start.
     addresses: Vec<SocketAddr>,
@@ -357,6 +359,7 @@ impl Server {
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),
+            data_dir: Default::default(),
             samples: commands::info::ProcessSamples::default(),
             since: HostEnv.now(),
             run_id: random_name::<HostEnv>(),

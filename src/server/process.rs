@@ -117,8 +117,9 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
     };
 
     let stopping = Arc::<Latch>::default();
-    let opening = (config, stopping.clone());
-    let mut opened = std::pin::pin!(unblock("open", move || Server::open(opening.0, opening.1)));
+    let opening = stopping.clone();
+    let open = move || Server::open(config, opening).inspect(|server| server.hold_data_dir());
+    let mut opened = std::pin::pin!(unblock("open", open));
     tokio::select! {
         biased;
         opened = &mut opened => return opened?.map(Some),

@@ -40,6 +40,7 @@ mod maxdisk;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory_pool;
+mod moved_dirs;
 mod name_index;
 mod offline_memory;
 mod operation;

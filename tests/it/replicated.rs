@@ -84,6 +84,25 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
+fn node_follows_its_directory_and_stops_once_that_is_emptied() {
+    let site = Site::new(77);
+    let db = site.open("data", site.alone()).unwrap();
+    std::fs::rename(site.path("data"), site.path("aside")).unwrap();
+    std::fs::create_dir(site.path("data")).unwrap();
+    db.put("key", "value").unwrap();
+    db.close().unwrap();
+    assert_eq!(std::fs::read_dir(site.path("data")).unwrap().count(), 0);
+
+    let db = site.open("aside", site.alone()).unwrap();
+    assert!(db.get("key").unwrap().is_some());
+    until(|| std::fs::remove_dir_all(site.path("aside/node")).ok());
+    db.put("key", "lost").unwrap_err();
+    until(|| db.get("key").err().filter(|error| error.to_string().contains("was deleted")));
+    db.close().unwrap_err();
+    assert!(!site.path("aside/node").exists(), "the node must not start again without its data");
+}
+
+#[test]
 fn every_node_accepts_every_call() {
     let site = Site::new(1);
     std::fs::write(site.path("secret"), SECRET).unwrap();

@@ -8,6 +8,7 @@
 //! | keyspaces | `profile/engine/opened.rs` | `keyspaces-apart` |
 //! | async ordering | `profile/engine/write.rs` | `async-order` |
 //! | watches | `watches.rs` | `wrong-event` |
+//! | moved directories | `profile/moved_dirs.rs`, `runtime/disk/held.rs` | `wrong-directory`, `deleted-write`, `moved-dir` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | sequences and closures | `profile/engine/mistakes.rs` | `repeated-id`, `escaped-write` |
 //! | structure scrub | `scrub.rs` | `scrub` |

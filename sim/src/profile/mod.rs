@@ -12,6 +12,7 @@
 //! | `focus.rs` | focused seeds |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
 //! | `drive.rs` | the run: starts, crashes, the final open |
+//! | `moved_dirs.rs` | an operator who moves or deletes the directory of a running store |
 
 pub mod aof;
 pub mod cluster;
@@ -19,6 +20,7 @@ mod drive;
 pub mod engine;
 mod focus;
 pub(crate) mod grammar;
+mod moved_dirs;
 pub mod node;
 pub mod replicated;
 mod shared;

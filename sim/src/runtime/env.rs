@@ -17,6 +17,7 @@ use aidb::base::hash::hash64;
 use aidb::env::{Env, Mono, ThreadMarks, Wall};
 use aidb_engine::internal::KnobCrossed;
 use std::io;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -212,6 +213,14 @@ impl Env for SimEnv {
             Some(disk) => disk,
             None => host::disk(),
         }
+    }
+
+    fn hold_dir(&self, dir: &Path) -> io::Result<SimEnv> {
+        Ok(SimEnv { disk: Some(self.disk().hold_dir(dir)?) })
+    }
+
+    fn share_held_dirs(&self) {
+        self.disk().share_held_dirs();
     }
 
     fn now(&self) -> Mono {

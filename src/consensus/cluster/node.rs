@@ -107,7 +107,8 @@ impl<E: Env> Node<E> {
     ) -> Result<Node<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
-        let engine = Engine::open_among_peers(env.clone(), dir, options)?;
+        let engine = Engine::open_among_peers(env, dir, options)?;
+        let env = engine.env().clone();
         let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes);
         let log_dir = dir.join(LOG_DIR);
         let created = env.disk().create_dir_all(&log_dir);
@@ -379,6 +380,13 @@ impl<E: Env> Node<E> {
     #[cfg(feature = "replicated")]
     pub(crate) fn stop_if_poisoned(&self) {
         self.stop_on_error(self.engine.poison_error().map_or(Ok(()), Err));
+    }
+
+    /// Stops the node if its directory or its Raft log has been deleted, which an idle node would not notice.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn check_files(&self) {
+        use aidb_engine::internal::LogExt;
+        self.stop_on_error(self.raft.shared_log().check_files());
     }
 
     fn run_follow(&self, states: &[Arc<dyn ServedState<E>>], changed: &dyn Fn()) -> Result<()> {

@@ -73,7 +73,7 @@ impl Place {
         split_brain::check(settings.program(), dir)?;
         let admission = match rejoin::finding(dir, stopping) {
             Some(finding) => {
-                let aside = SetAside::of(P::current(), &dir.0, options);
+                let aside = SetAside::of(dir.env().clone(), &dir.0, options);
                 let applicant = join::Applicant::new(settings.clone(), guard, passwords()?);
                 Some(rejoin::replace(dir, &aside, &finding, &settings, &applicant, stopping)?)
             }
@@ -131,6 +131,7 @@ impl<P: Platform> Membership<P> {
         (listener, guard): (Sockets<P>, Guard<P>),
         stopping: Arc<Latch>,
     ) -> crate::Result<Arc<Self>> {
+        let dir = dir.hold()?;
         // A joining node receives each group's membership along with the group's data.
         let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
         let number = members.own;
@@ -140,7 +141,8 @@ impl<P: Platform> Membership<P> {
         let workers = P::Runtime::threads() / knobs::THREADS_PER_WORKER.get(&P::current());
         knobs::THREADS_PER_WORKER.record(&P::current(), workers.min(groups) > 1);
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
-        let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
+        let open =
+            || Node::open_with_later(dir.env().clone(), &dir.0, options.clone(), (groups, 1), member, links.clone());
         let has_copies = links.members().len() > 1;
         let (node, repairs) = Repairs::open_node(&dir, &options, has_copies, &stopping, open)?;
         links.bound_versions(Versions { compatible_with: options.compatible_with, needs: node.engine().needs() });
@@ -206,7 +208,7 @@ impl<P: Platform> Membership<P> {
         let opened = Arc::downgrade(&self.node);
         let listener = self.listener.lock().take().expect("a node starts once");
         let is_new = move || opened.upgrade().is_some_and(|node| node.is_new());
-        let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
+        let known = PeerIdentities::open(self.dir.env().clone(), &self.dir.0, node.identity(), is_new)?;
         self.links.set_owner(Arc::<Self>::downgrade(self));
 
         // A node that does not replicate a group learns who leads it from peer reports.

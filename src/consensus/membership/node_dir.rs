@@ -6,7 +6,6 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
 use super::Failure;
@@ -86,7 +85,7 @@ impl NodeFile {
 
 /// A node's data directory, with access to its state files. Displays as its path.
 #[derive(Clone)]
-pub struct NodeDir<P: Platform>(pub PathBuf, PhantomData<P>);
+pub struct NodeDir<P: Platform>(pub PathBuf, P);
 
 impl<P: Platform> fmt::Display for NodeDir<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,7 +95,22 @@ impl<P: Platform> fmt::Display for NodeDir<P> {
 
 impl<P: Platform> NodeDir<P> {
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        NodeDir(path.into(), PhantomData)
+        NodeDir::in_env(P::current(), path)
+    }
+
+    pub(crate) fn in_env(env: P, path: impl Into<PathBuf>) -> Self {
+        NodeDir(path.into(), env)
+    }
+
+    /// Returns the environment through which the directory must be accessed.
+    pub(crate) fn env(&self) -> &P {
+        &self.1
+    }
+
+    /// Returns a value that keeps referring to the present directory, wherever that is moved.
+    pub(crate) fn hold(&self) -> crate::Result<Self> {
+        let held = self.env().hold_dir(&self.env().disk().absolute(&self.0));
+        Ok(NodeDir::in_env(held.map_err(|error| Error::io("open", &self.0, error))?, &self.0))
     }
 
     /// Returns the node directory inside a server's data directory.
@@ -109,7 +123,7 @@ impl<P: Platform> NodeDir<P> {
     }
 
     pub fn create(&self) -> Result<(), Failure> {
-        P::current()
+        self.env()
             .disk()
             .create_dir_all(&self.0)
             .map_err(|error| failure!("cannot create the directory {self}: {error}"))
@@ -119,13 +133,13 @@ impl<P: Platform> NodeDir<P> {
         match file {
             // A node that has ever started had an engine, even if it is now lost or quarantined.
             NodeFile::Engine => self.may_have(file) || self.may_have(NodeFile::Incarnations),
-            _ => exists(&P::current(), &self.path(file)).is_ok_and(|exists| exists),
+            _ => exists(self.env(), &self.path(file)).is_ok_and(|exists| exists),
         }
     }
 
     /// Returns whether `file` exists or is unreadable, in which case the directory must not be treated as new.
     fn may_have(&self, file: NodeFile) -> bool {
-        exists(&P::current(), &self.path(file)).unwrap_or(true)
+        exists(self.env(), &self.path(file)).unwrap_or(true)
     }
 
     /// Returns whether the directory holds node data or records membership in a cluster.
@@ -136,7 +150,7 @@ impl<P: Platform> NodeDir<P> {
 
     /// Reads a file. Returns `None` if it does not exist.
     pub fn read_bytes(&self, file: NodeFile) -> io::Result<Option<Vec<u8>>> {
-        match read_file(P::current().disk(), &self.path(file)) {
+        match read_file(self.env().disk(), &self.path(file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => read.map(Some),
         }
@@ -155,12 +169,12 @@ impl<P: Platform> NodeDir<P> {
     pub fn write(&self, file: NodeFile, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
         let path = self.path(file);
         let check = if CHECKED.contains(&file) { checksum_line(bytes.as_ref()) } else { String::new() };
-        write_file_atomic(P::current().disk(), &path, &[check.as_bytes(), bytes.as_ref()].concat())
+        write_file_atomic(self.env().disk(), &path, &[check.as_bytes(), bytes.as_ref()].concat())
             .map_err(|error| failure!("cannot write {}: {error}", path.display()))
     }
 
     pub fn remove(&self, file: NodeFile) -> Result<(), Failure> {
-        let env = P::current();
+        let env = self.env();
         let path = self.path(file);
         let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(&self.0));
         removed.map_err(|error| failure!("cannot remove {}: {error}", path.display()))
@@ -168,7 +182,7 @@ impl<P: Platform> NodeDir<P> {
 
     /// Deletes the node's files, except those in `kept`. The node must never have served.
     pub fn clear(&self, kept: &[NodeFile]) -> crate::Result<()> {
-        let env = P::current();
+        let env = self.env();
         let dir = &self.0;
         let disk = env.disk();
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;

@@ -196,9 +196,10 @@ impl<P: Platform> Membership<P> {
     }
 
     fn measure_disk(&self) {
+        self.node.check_files();
         let engine = self.node.engine();
         let before = *self.reconciler.disk.lock();
-        let free_bytes = P::current().disk().free_space(engine.path()).unwrap_or(before.1);
+        let free_bytes = engine.env().disk().free_space(engine.path()).unwrap_or(before.1);
         *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 

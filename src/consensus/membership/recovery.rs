@@ -77,15 +77,15 @@ type Reseed<'a> = &'a dyn Fn(&dyn Store, u64, bool) -> crate::Result<Option<u64>
 fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     let mut name = dir.0.as_os_str().to_owned();
     name.push(suffix);
-    NodeDir::new(name)
+    NodeDir::in_env(dir.env().clone(), name)
 }
 
 fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> crate::Result<bool> {
-    exists(&P::current(), &dir.0.join(RECOVERED))
+    exists(dir.env(), &dir.0.join(RECOVERED))
 }
 
 fn rename<P: Platform>(from: &NodeDir<P>, to: &NodeDir<P>) -> Result<(), Failure> {
-    let env = P::current();
+    let env = to.env();
     let parent = to.0.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let renamed = env.disk().rename(&from.0, &to.0).and_then(|()| env.disk().sync_dir(parent));
     renamed.map_err(|error| failure!("cannot rename {from} to {to}: {error}"))
@@ -108,7 +108,7 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_requested: bool) -> Result<(), 
     // Until the new cluster has formed, this file is the only record of its predecessors.
     if !is_requested && is_recovered(dir)? && dir.has(NodeFile::Addresses) {
         let path = dir.0.join(RECOVERED);
-        P::current().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
+        dir.env().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
     }
     Ok(())
 }
@@ -128,7 +128,7 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
 /// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
 pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> crate::Result<Vec<u64>> {
     let path = dir.0.join(RECOVERED);
-    match read_file(P::current().disk(), &path) {
+    match read_file(dir.env().disk(), &path) {
         Ok(bytes) => Ok(parse_cluster_ids(&String::from_utf8_lossy(&bytes))),
         Err(error) if is_absent(&error) => Ok(Vec::new()),
         Err(error) => Err(crate::Error::io("read", &path, error)),

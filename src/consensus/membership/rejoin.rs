@@ -36,7 +36,7 @@ const PERMANENT_PREFIX: &str = "for good: ";
 
 /// Returns whether `error` reports corruption in the Raft log in `dir`.
 pub(super) fn is_log_corruption<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
-    let absolute = |path| P::current().disk().absolute(path);
+    let absolute = |path| dir.env().disk().absolute(path);
     let log = dir.0.join(LOG_DIR);
     error.damaged_file().is_some_and(|file| absolute(file).starts_with(absolute(&log)))
 }
@@ -52,7 +52,7 @@ pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option
     }
 
     let log = dir.0.join(LOG_DIR);
-    let lacks_log = P::current().disk().list(&log).map_or_else(
+    let lacks_log = dir.env().disk().list(&log).map_or_else(
         |error| error.kind() == std::io::ErrorKind::NotFound,
         |files| !files.iter().any(|file| file.name.to_string_lossy().ends_with(".log")),
     );
@@ -79,7 +79,7 @@ fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -
         Ok(_) => Ok(()),
         Err(error) => Err(Error::read(&path, error)),
     };
-    open_patiently(&P::current(), || stopping.is_set(), check).is_err_and(|error| error.damaged_file().is_some())
+    open_patiently(dir.env(), || stopping.is_set(), check).is_err_and(|error| error.damaged_file().is_some())
 }
 
 /// Collects peer addresses from the settings and from any state files that are still readable.
@@ -104,7 +104,7 @@ pub(super) fn replace<P: Platform>(
     stopping: &Latch,
 ) -> Result<Admission, Failure> {
     let why = finding.trim_start_matches(PERMANENT_PREFIX);
-    let lock = P::current().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
+    let lock = dir.env().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
     logging::error!(reason = %why, "rejoining the cluster as a new node to repair the data directory");
     let apply = async {
         let contacts = contacts(dir, &**settings)?;

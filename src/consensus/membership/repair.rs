@@ -111,20 +111,20 @@ impl<P: Platform> Repairs<P> {
         stopping: &Latch,
         open: impl Fn() -> Result<Node<P>>,
     ) -> Result<(Node<P>, Repairs<P>)> {
-        let env = P::current();
+        let env = dir.env();
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
         let may_restore = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
 
-        if lossy_marker::is_lossy(&env, &dir.0)? {
+        if lossy_marker::is_lossy(env, &dir.0)? {
             if has_replicas {
                 move_engine(&set_aside, "`aidb repair` has dropped entries")?;
             } else {
-                lossy_marker::unmark(&env, &dir.0)?;
+                lossy_marker::unmark(env, &dir.0)?;
             }
         }
 
         // Replace a corrupt engine with an empty one.
-        let open_with_retries = || open_patiently(&env, || stopping.is_set(), &open);
+        let open_with_retries = || open_patiently(env, || stopping.is_set(), &open);
         let mut opened = open_with_retries();
         if let Err(error) = &opened
             && has_replicas
@@ -185,7 +185,7 @@ pub(super) fn try_restore_quarantined<P: Platform>(
     set_aside.finish_return()?;
 
     let quarantine_dir = set_aside.path();
-    match restore_quarantined(&P::current(), &dir.0, set_aside, options, losses) {
+    match restore_quarantined(dir.env(), &dir.0, set_aside, options, losses) {
         Ok(true) => {
             logging::warn!(path = %quarantine_dir.display(), "restored the quarantined tables, which are readable again")
         }
@@ -414,7 +414,7 @@ impl<P: Platform> Membership<P> {
     }
 
     fn begin_repair(&self, survey: &DamageSurvey) -> RepairRun {
-        let env = P::current();
+        let env = self.dir.env();
         let copy_bytes = survey.copy_bytes(&self.node);
         let started_at = env.now();
         let free_bytes = env.disk().free_space(&self.dir.0).unwrap_or(u64::MAX);

@@ -28,7 +28,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::{FrameKind, Status};
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
-use crate::env::{EnvJoin, Mutex, Net, NodeId};
+use crate::env::{Disk, EnvJoin, Mutex, Net, NodeId};
 use crate::failure;
 use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
@@ -110,9 +110,13 @@ impl<P: Platform> MapNode<P> {
     /// Opens the directory, first joining a cluster or loading a backup if configured to. This call blocks.
     pub(crate) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
         let cluster = &shared.cluster;
-        let dir = node_dir::<P>(&shared.dir);
+        let env = shared.env();
+        env.disk().check_dirs().map_err(|error| Error::io("reopen", &shared.dir, error))?;
+        let dir = NodeDir::in_env(env, node_dir::<P>(&shared.dir).0);
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
-        check_dir::<P>(&shared.dir)?;
+        if !dir.has_cluster() {
+            check_dir::<P>(&shared.dir)?;
+        }
         let guard = match &cluster.secret_file {
             Some(file) => Guard::open(Program::Library, file).map_err(invalid)?,
             None => Guard::default(),
@@ -157,6 +161,7 @@ impl<P: Platform> MapNode<P> {
         }
 
         dir.create().map_err(io_error)?;
+        let dir = shared.hold(&dir)?;
         let data = (dir.clone(), shared.options.clone(), cluster.log_bytes);
         let is_new = !dir.has(NodeFile::Engine);
         let membership = match Membership::open(place, data, (listener, guard), stopping.clone()) {
@@ -513,12 +518,8 @@ pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Resu
     Err(Error::invalid_argument(format_args!("{} {problem}", dir.display())))
 }
 
-/// Rejects a directory that holds other data, because the node would ignore it and start empty.
+/// Rejects a directory without a node that holds other data, because the node would ignore it and start empty.
 fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
-    if node_dir::<P>(dir).has_cluster() {
-        return Ok(());
-    }
-
     let has = |file: &str| exists(&P::current(), &dir.join(file));
     let problem = if has("NODES")? || has("STARTS")? {
         "a node's internal files: specify the directory above it"

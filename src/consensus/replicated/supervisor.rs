@@ -2,8 +2,8 @@
 //! [`Shared`] holds the state that survives reopening.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -25,6 +25,7 @@ use super::{AsyncReplicated, Cluster};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Mutex, NodeId};
 use crate::lsm::Options;
+use crate::membership::node_dir::NodeDir;
 use crate::runtime::tasks::{Changes, Latch, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
 use aidb_engine::internal::ErrorExt;
@@ -38,6 +39,8 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Shared<P: Platform> {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) dir: PathBuf,
+    /// Holds `dir` and the node's subdirectory from the first open on, so that reopening finds the same ones.
+    held: OnceLock<P>,
     pub(crate) options: Options,
     pub(crate) writes: Arc<CallQueue<P>>,
     pub(crate) reads: Arc<CallQueue<P>>,
@@ -79,6 +82,7 @@ impl<P: Platform> Shared<P> {
             queries: QueryPermits::new(cluster.queries.keys().chain(cluster.typed_queries.keys()).cloned()),
             cluster: Arc::new(cluster),
             dir: P::current().disk().absolute(dir),
+            held: OnceLock::new(),
             options,
             feed: Arc::default(),
             maps: Arc::default(),
@@ -92,6 +96,19 @@ impl<P: Platform> Shared<P> {
             state: Default::default(),
             changes: Changes::default(),
         }
+    }
+
+    /// Returns the environment through which the directory must be accessed.
+    pub(crate) fn env(&self) -> P {
+        self.held.get().cloned().unwrap_or_default()
+    }
+
+    /// Holds the directory and its subdirectory `node`, which must exist.
+    pub(crate) fn hold(&self, node: &NodeDir<P>) -> Result<NodeDir<P>> {
+        let outer = NodeDir::in_env(self.env(), &self.dir).hold()?;
+        let node = NodeDir::in_env(outer.env().clone(), &node.0).hold()?;
+        self.held.get_or_init(|| node.env().clone());
+        Ok(node)
     }
 
     /// Wakes everything that waits for a state, leader or connection change.
@@ -282,8 +299,8 @@ async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise
 
 /// Returns whether reopening may fix the error. An earlier instance may still hold the directory lock.
 fn is_retryable(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
-        || error.is_repairable()
+    let may_pass = matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked);
+    may_pass && !error.is_deleted() || error.is_repairable()
 }
 
 /// Opens the node and runs it until it must stop. Stopping to rejoin with a replaced directory is not a failure.

@@ -317,6 +317,14 @@ impl Error {
         source.is_some_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
     }
 
+    /// Returns true if the cause is a directory or log that was deleted while it was in use.
+    pub(crate) fn is_deleted(&self) -> bool {
+        let causes = std::iter::successors(std::error::Error::source(self), |cause| cause.source());
+        causes
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|error| error.kind() == io::ErrorKind::StaleNetworkFileHandle)
+    }
+
     /// Returns true if the operation ran out of disk space or file descriptors, so it may be retried unchanged.
     pub(crate) fn is_transient(&self) -> bool {
         self.0.kind == ErrorKind::NoSpace || self.is_out_of_descriptors()

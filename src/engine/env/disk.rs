@@ -6,7 +6,8 @@
 //! even though they were lost, so callers must stop writing rather than retry.
 //!
 //! Paths are used as given, so make a path [`absolute`](Disk::absolute) before storing it. [`Disk::lock_dir`] gives one
-//! process exclusive ownership of a directory and its files.
+//! process exclusive ownership of a directory and its files, and [`Env::hold_dir`](super::Env::hold_dir) keeps paths
+//! leading to that directory when it is moved.
 
 use std::ffi::OsString;
 use std::io;
@@ -115,6 +116,33 @@ pub trait Disk: Send + Sync + 'static {
     fn lock_dir(&self, dir: &Path) -> io::Result<Self::DirLock>;
     /// Returns the number of bytes that can still be written below `dir`.
     fn free_space(&self, dir: &Path) -> io::Result<u64>;
+
+    /// Checks that the [held](super::Env::hold_dir) directories still exist.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::StaleNetworkFileHandle`] if one was deleted or emptied. There is no other error.
+    fn check_dirs(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Like [`check_dirs`](Self::check_dirs), but also checks that `path` still leads to `file`. Writes and syncs of a
+    /// deleted file succeed, so call this after a sync and before relying on it.
+    ///
+    /// # Errors
+    /// Same as [`check_dirs`](Self::check_dirs).
+    fn check_file(&self, _file: &Self::File, _path: &Path) -> io::Result<()> {
+        self.check_dirs()
+    }
+}
+
+/// Returns the error for a directory or file that was taken away while it was in use. Its kind is not `NotFound`,
+/// because callers answer that by creating what is missing.
+pub fn deleted_error(path: &Path) -> io::Error {
+    let message = format!(
+        "{} was deleted, emptied or replaced while in use: copy out any data that you need before this process stops",
+        path.display()
+    );
+    io::Error::new(io::ErrorKind::StaleNetworkFileHandle, message)
 }
 
 impl DirEntry {

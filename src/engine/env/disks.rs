@@ -1,5 +1,6 @@
 //! [`StdDisk`] routes each path to either the real file system or an [in-memory](super::memory) one.
 
+use super::held::HeldDirs;
 use super::memory::{self, MemoryFile, MemoryLock};
 use super::std::thread_locals::OPEN_HOOK;
 use super::std::{SystemDisk, SystemFile, SystemLock};
@@ -8,9 +9,27 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The operating system's file system.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StdDisk;
+/// The operating system's file system. Like [`StdEnv`](super::StdEnv), the name is also a value.
+#[derive(Clone, Debug, Default)]
+pub struct StdDisk {
+    system: SystemDisk,
+}
+
+#[doc(hidden)]
+#[expect(non_upper_case_globals, reason = "stands for a unit struct")]
+pub const StdDisk: StdDisk = StdDisk { system: SystemDisk(HeldDirs::NONE) };
+
+impl StdDisk {
+    /// See [`Env::hold_dir`](super::Env::hold_dir).
+    pub(super) fn hold_dir(&self, dir: &Path) -> io::Result<StdDisk> {
+        if memory::holds(dir) { Ok(self.clone()) } else { Ok(StdDisk { system: SystemDisk(self.system.0.with(dir)?) }) }
+    }
+
+    /// See [`Env::share_held_dirs`](super::Env::share_held_dirs).
+    pub(super) fn share_held_dirs(&self) {
+        self.system.0.share();
+    }
+}
 
 /// Sets a function that receives the path of every store that the calling thread opens on the real file system. The
 /// simulator uses it to detect tests that bypass the simulated disk.
@@ -36,61 +55,72 @@ impl Disk for StdDisk {
         if let Some(hook) = OPEN_HOOK.get() {
             hook(path);
         }
-        SystemDisk.absolute(path)
+        self.system.absolute(path)
     }
 
     fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        if memory::holds(path) { Ok(None) } else { SystemDisk.link_target(path) }
+        if memory::holds(path) { Ok(None) } else { self.system.link_target(path) }
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<StdFile> {
         let file = match memory::holds(path) {
             true => Backing::Memory(memory::open(path, mode)?),
-            false => Backing::System(SystemDisk.open(path, mode)?),
+            false => Backing::System(self.system.open(path, mode)?),
         };
         Ok(StdFile(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         check_same_backing(from, to)?;
-        if memory::holds(from) { memory::rename(from, to) } else { SystemDisk.rename(from, to) }
+        if memory::holds(from) { memory::rename(from, to) } else { self.system.rename(from, to) }
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         check_same_backing(from, to)?;
-        if memory::holds(from) { memory::link(from, to) } else { SystemDisk.link(from, to) }
+        if memory::holds(from) { memory::link(from, to) } else { self.system.link(from, to) }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        if memory::holds(path) { memory::remove(path) } else { SystemDisk.remove(path) }
+        if memory::holds(path) { memory::remove(path) } else { self.system.remove(path) }
     }
 
     fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
-        if memory::holds(dir) { Ok(()) } else { SystemDisk.remove_empty_dir(dir) }
+        if memory::holds(dir) { Ok(()) } else { self.system.remove_empty_dir(dir) }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        if memory::holds(dir) { memory::list(dir) } else { SystemDisk.list(dir) }
+        if memory::holds(dir) { memory::list(dir) } else { self.system.list(dir) }
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        if memory::holds(dir) { memory::create_dir_all(dir) } else { SystemDisk.create_dir_all(dir) }
+        if memory::holds(dir) { memory::create_dir_all(dir) } else { self.system.create_dir_all(dir) }
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        if memory::holds(dir) { Ok(()) } else { SystemDisk.sync_dir(dir) }
+        if memory::holds(dir) { Ok(()) } else { self.system.sync_dir(dir) }
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<StdDirLock> {
         let lock = match memory::holds(dir) {
             true => Backing::Memory(memory::lock_dir(dir)?),
-            false => Backing::System(SystemDisk.lock_dir(dir)?),
+            false => Backing::System(self.system.lock_dir(dir)?),
         };
         Ok(StdDirLock { _lock: lock })
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        if memory::holds(dir) { memory::free_space(dir) } else { SystemDisk.free_space(dir) }
+        if memory::holds(dir) { memory::free_space(dir) } else { self.system.free_space(dir) }
+    }
+
+    fn check_dirs(&self) -> io::Result<()> {
+        self.system.check_dirs()
+    }
+
+    fn check_file(&self, file: &StdFile, path: &Path) -> io::Result<()> {
+        match &file.0 {
+            Backing::System(file) => self.system.check_file(file, path),
+            Backing::Memory(_) => Ok(()),
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod cpu_sharing;
 pub(crate) mod disk;
 mod disks;
 pub(crate) mod file_check;
+mod held;
 pub(crate) mod knob;
 mod memory;
 #[doc(hidden)]
@@ -53,6 +54,7 @@ pub(crate) use disk::{insist, settle_full, write_beside};
 #[doc(hidden)]
 pub use disks::set_open_hook;
 pub use disks::{StdDirLock, StdDisk, StdFile};
+pub(crate) use file_check::{hold_and_lock, hold_if_present};
 pub(crate) use knob::CurrentEnv;
 #[doc(hidden)]
 pub use memory::new_dir as new_dir_in_memory;
@@ -68,6 +70,7 @@ pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 pub use window::disable_mapped_writes;
 
 use ::std::io;
+use ::std::path::Path;
 use ::std::time::Duration;
 
 /// Aliases kept for compatibility with the first release.
@@ -94,6 +97,24 @@ pub trait Env: Clone + Send + Sync + 'static {
 
     /// Returns the disk.
     fn disk(&self) -> &Self::Disk;
+
+    /// Returns an environment whose disk *holds* the directory that is now at the [absolute](Disk::absolute) path
+    /// `dir`, as well as those that this one holds.
+    ///
+    /// Paths that start with `dir` keep leading into that directory, even if it is renamed or another takes its place.
+    /// If it is deleted, or loses its `LOCK` file after [`Disk::lock_dir`], they fail with
+    /// [`io::ErrorKind::StaleNetworkFileHandle`]. The default implementation holds nothing.
+    ///
+    /// # Errors
+    /// Fails if `dir` cannot be opened.
+    fn hold_dir(&self, _dir: &Path) -> io::Result<Self> {
+        Ok(self.clone())
+    }
+
+    /// Makes every environment of this process hold the directories that this one holds. This is for a server that has
+    /// the process to itself, and only the first call has an effect.
+    #[doc(hidden)]
+    fn share_held_dirs(&self) {}
 
     /// Reads the monotonic clock. A single get or put does not call this unless values have a TTL.
     fn now(&self) -> Mono;

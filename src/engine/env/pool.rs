@@ -12,13 +12,13 @@
 //!
 //! **Checked by** `more_files_are_read_than_are_open` and `removed_or_replaced_files_stay_readable`.
 
-use super::system;
+use super::held::{Identity, Location};
+use super::{OpenMode, system};
 use crate::base::sorted_map::SortedMap;
 use parking_lot::{Mutex, RwLock};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -44,7 +44,8 @@ pub(super) struct Pool {
 }
 
 struct Files {
-    by_path: SortedMap<Arc<Path>, Weak<PooledFile>>,
+    /// A file has several entries if it was opened through different paths or held directories.
+    by_identity: SortedMap<Identity, Vec<Weak<PooledFile>>>,
     /// The eviction queue, least recently opened first. It may contain files that have since been dropped.
     opened: VecDeque<Weak<PooledFile>>,
 }
@@ -52,9 +53,8 @@ struct Files {
 /// A read-only file whose descriptor is managed by the pool.
 pub(super) struct PooledFile {
     pool: &'static Pool,
-    path: Arc<Path>,
-    /// Device and inode number, which stay the same after a rename.
-    identity: (u64, u64),
+    location: Location<'static>,
+    identity: Identity,
     file: RwLock<Option<File>>,
     recently_used: AtomicBool,
     /// Set once the path no longer refers to this file, or is about to change.
@@ -63,18 +63,17 @@ pub(super) struct PooledFile {
 
 impl Pool {
     const fn new(open_max: fn() -> usize) -> Pool {
-        let files = Files { by_path: SortedMap::new(), opened: VecDeque::new() };
+        let files = Files { by_identity: SortedMap::new(), opened: VecDeque::new() };
         Pool { open_max, open: AtomicUsize::new(0), files: Mutex::new(files) }
     }
 
-    /// Opens the file at `path` for reading.
-    pub(super) fn open(&'static self, path: &Path) -> io::Result<Arc<PooledFile>> {
-        let path: Arc<Path> = if path.is_absolute() { path.into() } else { std::path::absolute(path)?.into() };
+    /// Opens the file at `location` for reading.
+    pub(super) fn open(&'static self, location: &Location<'_>) -> io::Result<Arc<PooledFile>> {
+        let location = location.to_absolute()?;
         self.make_room();
-        let file = self.with_room(|| system::open(File::options().read(true), &path))?;
+        let file = self.with_room(|| system::open(location.at(), OpenMode::Read))?;
         let identity = system::identity(&file)?;
-        let existing = self.files.lock().by_path.get(&path).and_then(Weak::upgrade);
-        if let Some(existing) = existing.filter(|existing| existing.identity == identity) {
+        if let Some(existing) = self.entries(identity).find(|existing| existing.location.is_same(&location)) {
             return Ok(existing);
         }
 
@@ -82,11 +81,17 @@ impl Pool {
         let file = RwLock::new(Some(file));
         let recently_used = AtomicBool::new(true);
         let is_pinned = AtomicBool::new(false);
-        let pooled = Arc::new(PooledFile { pool: self, path: path.clone(), identity, file, recently_used, is_pinned });
+        let pooled = Arc::new(PooledFile { pool: self, location, identity, file, recently_used, is_pinned });
         let mut files = self.files.lock();
-        files.by_path.insert(path, Arc::downgrade(&pooled));
+        files.by_identity.entry(identity).or_default().push(Arc::downgrade(&pooled));
         files.opened.push_back(Arc::downgrade(&pooled));
         Ok(pooled)
+    }
+
+    /// Returns the entries of one file, without keeping the pool locked.
+    fn entries(&self, identity: Identity) -> impl Iterator<Item = Arc<PooledFile>> {
+        let entries = self.files.lock().by_identity.get(&identity).cloned().unwrap_or_default();
+        entries.into_iter().filter_map(|entry| entry.upgrade())
     }
 
     /// Calls `open`. If it runs out of file descriptors, closes some pooled files and retries once.
@@ -99,11 +104,11 @@ impl Pool {
         }
     }
 
-    /// Pins the file open for its current readers. Call this before removing or replacing `path`.
-    pub(super) fn keep_open(&self, path: &Path) {
-        let Ok(path) = std::path::absolute(path) else { return };
-        let existing = self.files.lock().by_path.get(path.as_path()).and_then(Weak::upgrade);
-        if let Some(file) = existing {
+    /// Pins the file open for its current readers. Call this before removing or replacing `location`.
+    pub(super) fn keep_open(&self, location: &Location<'_>) {
+        let Ok(identity) = system::identity_at(location.at()) else { return };
+        // Readers of another hard link are not affected.
+        for file in self.entries(identity).filter(|file| file.location.is_same_entry(location)) {
             file.is_pinned.store(true, Ordering::SeqCst);
             // Ignore errors, because the next read will fail in the same way and report it.
             let _ = file.with(|_| Ok(()));
@@ -167,7 +172,7 @@ impl PooledFile {
 
     #[cold]
     fn reopen(self: &Arc<Self>) -> io::Result<File> {
-        let file = self.pool.with_room(|| system::open(File::options().read(true), &self.path))?;
+        let file = self.pool.with_room(|| system::open(self.location.at(), OpenMode::Read))?;
         if system::identity(&file)? != self.identity {
             return Err(io::Error::new(io::ErrorKind::NotFound, "another process has replaced the file"));
         }
@@ -183,9 +188,11 @@ impl Drop for PooledFile {
             self.pool.open.fetch_sub(1, Ordering::Relaxed);
         }
         let mut files = self.pool.files.lock();
-        // The path may refer to a different file by now.
-        if files.by_path.get(&self.path).is_some_and(|entry| std::ptr::eq(entry.as_ptr(), self)) {
-            files.by_path.remove(&self.path);
+        if let Some(entries) = files.by_identity.get_mut(&self.identity) {
+            entries.retain(|entry| entry.strong_count() > 0);
+            if entries.is_empty() {
+                files.by_identity.remove(&self.identity);
+            }
         }
         if files.opened.len() > 64 + 2 * self.pool.open.load(Ordering::Relaxed) {
             files.opened.retain(|file| file.strong_count() > 0);
@@ -197,7 +204,13 @@ impl Drop for PooledFile {
 #[expect(clippy::disallowed_methods, reason = "the tests act as other processes")]
 mod tests {
     use super::*;
+    use crate::env::held::HeldDirs;
     use std::fs;
+    use std::path::Path;
+
+    fn plain(path: &Path) -> Location<'_> {
+        HeldDirs::NONE.locate(path)
+    }
 
     fn first_byte(file: &Arc<PooledFile>) -> io::Result<u8> {
         let mut byte = [0];
@@ -213,8 +226,11 @@ mod tests {
             fs::write(path(number), [number]).unwrap();
         }
 
-        let files: Vec<_> = (0..40).map(|number| pool.open(&path(number)).unwrap()).collect();
-        assert!(Arc::ptr_eq(&files[7], &pool.open(&path(7)).unwrap()), "opening a file twice must share one entry");
+        let files: Vec<_> = (0..40).map(|number| pool.open(&plain(&path(number))).unwrap()).collect();
+        assert!(
+            Arc::ptr_eq(&files[7], &pool.open(&plain(&path(7))).unwrap()),
+            "opening a file twice must share one entry"
+        );
         for round in 0..3 {
             for (number, file) in files.iter().enumerate() {
                 assert_eq!(usize::from(first_byte(file).unwrap()), number, "round {round}");
@@ -236,7 +252,7 @@ mod tests {
 
         drop(files);
         let remaining = pool.files.lock();
-        assert_eq!((pool.open.load(Ordering::Relaxed), remaining.by_path.len()), (0, 0));
+        assert_eq!((pool.open.load(Ordering::Relaxed), remaining.by_identity.len()), (0, 0));
     }
 
     #[test]
@@ -247,12 +263,12 @@ mod tests {
         let two = dir.path().join("two");
         fs::write(&one, [1]).unwrap();
         fs::write(&two, [2]).unwrap();
-        let first_file = pool.open(&one).unwrap();
-        let second_file = pool.open(&two).unwrap();
-        pool.keep_open(&one);
-        system::remove(&one).unwrap();
+        let first_file = pool.open(&plain(&one)).unwrap();
+        let second_file = pool.open(&plain(&two)).unwrap();
+        pool.keep_open(&plain(&one));
+        system::remove(plain(&one).at()).unwrap();
         fs::write(&one, [3]).unwrap();
-        let third_file = pool.open(&one).unwrap();
+        let third_file = pool.open(&plain(&one)).unwrap();
         for _ in 0..3 {
             let all = [&first_file, &second_file, &third_file].map(|file| first_byte(file).unwrap());
             assert_eq!(all, [1, 2, 3]);
@@ -265,5 +281,30 @@ mod tests {
         fs::rename(&one, &two).unwrap();
         assert_eq!(first_byte(&second_file).unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!(first_byte(&first_file).unwrap(), 1);
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn files_are_reopened_and_pinned_in_a_moved_directory() {
+        let pool: &'static Pool = Box::leak(Box::new(Pool::new(|| 1)));
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("data");
+        let path = dir.join("table");
+        let open_new_dir = |byte| {
+            fs::create_dir(&dir).unwrap();
+            fs::write(&path, [byte]).unwrap();
+            pool.open(&HeldDirs::NONE.with(&dir).unwrap().locate(&path)).unwrap()
+        };
+        let old = open_new_dir(1);
+        fs::rename(&dir, root.path().join("moved")).unwrap();
+        let new = open_new_dir(2);
+        pool.close_down_to(0);
+        assert_eq!([&old, &new].map(|file| first_byte(file).unwrap()), [1, 2]);
+
+        let moved = root.path().join("moved/table");
+        pool.keep_open(&plain(&moved));
+        fs::remove_file(&moved).unwrap();
+        pool.close_down_to(0);
+        assert_eq!([&old, &new].map(|file| first_byte(file).unwrap()), [1, 2]);
     }
 }

@@ -9,14 +9,15 @@
 use super::EnvCondvar;
 #[cfg(target_os = "linux")]
 pub use super::condvar::StdCondvar;
-use super::disk::{fill_block, write_zeros};
+use super::disk::{deleted_error, fill_block, write_zeros};
 use super::disks::StdDisk;
+use super::held::{At, HeldDir, HeldDirs, Identity, is_gone};
 use super::pool::{POOL, PooledFile};
 use super::window::{self, Window};
 use super::{DirEntry, Disk, DiskFile, Env, EnvJoin, Mono, OpenMode, SyncKind, Wall};
 use super::{system, wait_hook};
 use crate::base::sort::SharedSort;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,8 +60,17 @@ pub fn plant(name: &'static str) {
 const SPINS: u32 = 400;
 
 /// The production environment, backed by the operating system.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StdEnv;
+///
+/// The name is also a value, like that of a unit struct: `Aof::open(StdEnv, ..)`. That value
+/// [holds](Env::hold_dir) no directory.
+#[derive(Clone, Debug, Default)]
+pub struct StdEnv {
+    disk: StdDisk,
+}
+
+#[doc(hidden)]
+#[expect(non_upper_case_globals, reason = "stands for a unit struct")]
+pub const StdEnv: StdEnv = StdEnv { disk: StdDisk };
 
 impl Env for StdEnv {
     type RawMutex = parking_lot::RawMutex;
@@ -72,7 +82,15 @@ impl Env for StdEnv {
     const HAS_PLANTED_BUGS: bool = cfg!(any(test, debug_assertions));
 
     fn disk(&self) -> &StdDisk {
-        &StdDisk
+        &self.disk
+    }
+
+    fn hold_dir(&self, dir: &Path) -> io::Result<StdEnv> {
+        Ok(StdEnv { disk: self.disk.hold_dir(dir)? })
+    }
+
+    fn share_held_dirs(&self) {
+        self.disk.share_held_dirs();
     }
 
     #[inline]
@@ -198,7 +216,8 @@ impl EnvCondvar<parking_lot::RawMutex> for StdCondvar {
 }
 
 /// The real file system behind [`StdDisk`].
-pub(super) struct SystemDisk;
+#[derive(Clone, Debug, Default)]
+pub(super) struct SystemDisk(pub(super) HeldDirs);
 
 impl Disk for SystemDisk {
     type File = SystemFile;
@@ -215,60 +234,60 @@ impl Disk for SystemDisk {
     }
 
     fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        if !path.is_symlink() {
+        let link = self.0.resolve(path)?;
+        if !system::is_symlink(link.at()) {
             return Ok(None);
         }
+        let file = match system::identity_at(link.at()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
         match path.canonicalize() {
+            Ok(target) if !is_gone(At { dir: None, path: &target }, file) => Ok(Some(target)),
             // A link such as `/dev/stdin` may lead to a file that has no name any more.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            target => target.map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && link.held.is_none() => Ok(None),
+            Ok(_) => Err(io::Error::other("the link cannot be followed, because its directory has moved")),
+            Err(error) => Err(error),
         }
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SystemFile> {
+        let location = self.0.resolve(path)?;
         let file = if mode == OpenMode::Read {
-            POOL.open(path).map(Handle::Pooled)
+            POOL.open(&location).map(Handle::Pooled)
         } else {
-            let mut options = OpenOptions::new();
-            options.read(true).write(true).create_new(mode == OpenMode::CreateNew);
-            POOL.with_room(|| system::open(&options, path)).map(Handle::Owned)
+            POOL.with_room(|| system::open(location.at(), mode)).map(Handle::Owned)
         };
         let file = file.map_err(map_fd_exhaustion)?;
-        Ok(SystemFile { file, window: parking_lot::Mutex::default() })
+        let window = parking_lot::Mutex::default();
+        Ok(SystemFile { file, window, dir: location.held, dir_checked_ms: AtomicU64::new(0) })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        for path in [from, to] {
-            POOL.keep_open(path);
-        }
-        system::rename(from, to)
+        let from = self.0.resolve(from)?;
+        let to = self.0.resolve(to)?;
+        POOL.keep_open(&from);
+        POOL.keep_open(&to);
+        system::rename(from.at(), to.at())
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        system::link(from, to)
+        system::link(self.0.resolve(from)?.at(), self.0.resolve(to)?.at())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        POOL.keep_open(path);
-        system::remove(path)
+        let location = self.0.resolve(path)?;
+        POOL.keep_open(&location);
+        system::remove(location.at())
     }
 
     fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::remove_dir(dir)
+        system::remove_dir(self.0.resolve(dir)?.at())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        let mut entries = Vec::new();
-        for entry in POOL.with_room(|| system::read_dir(dir))? {
-            let entry = entry?;
-            let metadata = match system::metadata(&entry) {
-                // Another thread removed the file after it was listed.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                metadata => metadata?,
-            };
-            let is_dir = metadata.is_dir();
-            entries.push(DirEntry { name: entry.file_name(), is_dir, bytes: if is_dir { 0 } else { metadata.len() } });
-        }
+        let location = self.0.resolve(dir)?;
+        let mut entries = POOL.with_room(|| system::list(location.at()))?;
         entries.order();
         Ok(entries)
     }
@@ -277,50 +296,50 @@ impl Disk for SystemDisk {
         if dir.as_os_str().is_empty() {
             return Ok(());
         }
-        let parent = dir.parent().unwrap_or(dir);
-        if dir.is_dir() {
-            return match self.sync_dir(parent) {
+        let location = self.0.resolve(dir)?;
+        if system::is_dir(location.at()) {
+            return match sync_dir(location.parent()) {
                 // We may have access to the directory without permission to read its parent.
                 Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
                 _ => Ok(()),
             };
         }
 
-        // Stop recursing at the root, which may not exist on Windows.
-        if parent != dir {
+        // Stop recursing at the root, which may not exist on Windows, and at a held directory.
+        if let Some(parent) = dir.parent()
+            && !location.is_held_dir()
+        {
             self.create_dir_all(parent)?;
         }
 
-        match fs::create_dir(dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(error),
+        match system::create_dir(location.at()) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !system::is_dir(location.at()) => {
+                return Err(error);
+            }
             _ => {}
         }
 
-        let synced = self.sync_dir(parent);
+        let synced = sync_dir(location.parent());
         if synced.is_err() {
-            let _ = fs::remove_dir(dir);
+            let _ = system::remove_dir(location.at());
         }
         synced
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        let opened = POOL.with_room(|| system::open_dir(dir));
-        match system::sync(&opened.map_err(map_fd_exhaustion)?, File::sync_all) {
-            // This file system cannot sync directories, so the entries are as durable as possible.
-            Err(error) if system::lacks_dir_sync(&error) => Ok(()),
-            synced => synced,
-        }
+        sync_dir(self.0.resolve(dir)?.at())
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<SystemLock> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = POOL.with_room(|| options.open(dir.join("LOCK")))?;
+        let path = dir.join("LOCK");
+        let location = self.0.resolve(&path)?;
+        let file = POOL.with_room(|| system::open_or_create(location.at()))?;
         let id = LockId { file: system::identity(&file)?, forks: StdEnv.forks() };
         match file.try_lock() {
             Ok(()) => {
                 with_held_locks(|held| held.push(id));
+                location.note_locked(id.file);
                 Ok(SystemLock { file, id })
             }
             Err(fs::TryLockError::WouldBlock) if with_held_locks(|held| held.contains(&id)) == Some(true) => {
@@ -332,7 +351,26 @@ impl Disk for SystemDisk {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        system::free_space(dir)
+        system::free_space(self.0.locate(dir).at())
+    }
+
+    fn check_dirs(&self) -> io::Result<()> {
+        self.0.check()
+    }
+
+    fn check_file(&self, file: &SystemFile, path: &Path) -> io::Result<()> {
+        self.0.check()?;
+        let is_deleted = file.file.with(system::identity).is_ok_and(|file| is_gone(self.0.locate(path).at(), file));
+        if is_deleted { Err(deleted_error(path)) } else { Ok(()) }
+    }
+}
+
+fn sync_dir(dir: At<'_>) -> io::Result<()> {
+    let opened = POOL.with_room(|| system::open_dir(dir));
+    match system::sync(&opened.map_err(map_fd_exhaustion)?, File::sync_all) {
+        // This file system cannot sync directories, so the entries are as durable as possible.
+        Err(error) if system::lacks_dir_sync(&error) => Ok(()),
+        synced => synced,
     }
 }
 
@@ -345,7 +383,7 @@ fn map_fd_exhaustion(error: io::Error) -> io::Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LockId {
     /// The identity of the file.
-    file: (u64, u64),
+    file: Identity,
     /// The holder's fork count.
     forks: u64,
 }
@@ -398,7 +436,13 @@ impl Handle {
 pub(super) struct SystemFile {
     file: Handle,
     window: parking_lot::Mutex<Window>,
+    /// The held directory that contains the file, and the coarse time in milliseconds when a write last checked it.
+    dir: Option<Arc<HeldDir>>,
+    dir_checked_ms: AtomicU64,
 }
+
+/// How often the writes to a log check that its directory exists, so that they fail promptly even without syncs.
+const DIR_CHECK_INTERVAL_MS: u64 = 10;
 
 /// Maximum bytes per write call. Larger writes make the page cache search for long runs of free pages, which can be up
 /// to four times slower.
@@ -408,6 +452,17 @@ const WRITE_CHUNK_BYTES: usize = 256 << 10;
 const PAGE_BYTES: u64 = 4096;
 
 impl SystemFile {
+    /// Fails if the file's directory was deleted, unless it was checked very recently.
+    #[inline]
+    fn check_dir(&self, now: Duration) -> io::Result<()> {
+        let now_ms = now.as_millis() as u64;
+        if now_ms < self.dir_checked_ms.load(Ordering::Relaxed) + DIR_CHECK_INTERVAL_MS {
+            return Ok(());
+        }
+        self.dir_checked_ms.store(now_ms, Ordering::Relaxed);
+        self.dir.as_ref().map_or(Ok(()), |dir| dir.check())
+    }
+
     fn close_window(&self) {
         let pages = self.window.lock().close();
         if let Some(pages) = pages {
@@ -450,7 +505,9 @@ impl DiskFile for SystemFile {
     }
 
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
-        let Err(window_end) = self.window.lock().write(bytes, offset, end, window::coarse_now()) else { return Ok(()) };
+        let now = window::coarse_now();
+        self.check_dir(now)?;
+        let Err(window_end) = self.window.lock().write(bytes, offset, end, now) else { return Ok(()) };
 
         let Some(to) = window_end else {
             fill_block(bytes, offset, end);

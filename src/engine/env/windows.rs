@@ -13,8 +13,10 @@
 //! Windows serializes I/O on a handle, so threads cannot read the same table concurrently.
 #![expect(clippy::disallowed_methods, reason = "this file implements the real disk")]
 
+use super::held::{At, Identity};
+use super::{DirEntry, OpenMode};
 use std::ffi::OsStr;
-use std::fs::{self, DirEntry, File, Metadata, OpenOptions, ReadDir};
+use std::fs::{self, File, Metadata, OpenOptions, ReadDir};
 use std::io;
 use std::os::windows::ffi::OsStrExt;
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
@@ -66,7 +68,7 @@ pub(super) fn is_out_of_files(error: &io::Error) -> bool {
 }
 
 /// Returns the volume's serial number and the file's index.
-pub(super) fn identity(file: &File) -> io::Result<(u64, u64)> {
+pub(super) fn identity(file: &File) -> io::Result<Identity> {
     let mut info = BY_HANDLE_FILE_INFORMATION::default();
     // SAFETY: the file is open, and the call writes to `info` only.
     #[expect(unsafe_code, reason = "the standard library has no stable way")]
@@ -76,7 +78,43 @@ pub(super) fn identity(file: &File) -> io::Result<(u64, u64)> {
     Ok((info.dwVolumeSerialNumber.into(), u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow)))
 }
 
-pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
+pub(super) fn identity_at(at: At<'_>) -> io::Result<Identity> {
+    identity(&hold_dir(at)?)
+}
+
+/// Opens a directory or file without access to its contents.
+pub(super) fn hold_dir(at: At<'_>) -> io::Result<File> {
+    OpenOptions::new().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(at.path)
+}
+
+/// No directory is held on Windows, so this is never called.
+pub(super) fn is_removed(_dir: &File) -> bool {
+    false
+}
+
+pub(super) fn is_dir(at: At<'_>) -> bool {
+    at.path.is_dir()
+}
+
+pub(super) fn is_symlink(at: At<'_>) -> bool {
+    at.path.is_symlink()
+}
+
+pub(super) fn create_dir(at: At<'_>) -> io::Result<()> {
+    fs::create_dir(at.path)
+}
+
+pub(super) fn remove_dir(at: At<'_>) -> io::Result<()> {
+    fs::remove_dir(at.path)
+}
+
+pub(super) fn open_or_create(at: At<'_>) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).open(at.path)
+}
+
+pub(super) fn open(At { path, .. }: At<'_>, mode: OpenMode) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew);
     match options.open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let _ = move_back(&path.with_added_extension(REPLACED));
@@ -127,7 +165,7 @@ fn reopen_for_writing(file: &File) -> io::Result<File> {
 }
 
 /// Opens a directory for syncing, which requires permission to add either files or subdirectories.
-pub(super) fn open_dir(dir: &Path) -> io::Result<File> {
+pub(super) fn open_dir(At { path: dir, .. }: At<'_>) -> io::Result<File> {
     let open = |access| OpenOptions::new().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
     open(FILE_ADD_FILE).or_else(|_| open(FILE_ADD_SUBDIRECTORY))
 }
@@ -151,7 +189,7 @@ fn with_retries(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
 }
 
 /// Renames `from` to `to`, replacing any existing file.
-pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn rename(At { path: from, .. }: At<'_>, At { path: to, .. }: At<'_>) -> io::Result<()> {
     with_retries(|| match fs::rename(from, to) {
         Err(error) if is_one_of(&error, &[ERROR_ACCESS_DENIED]) && to.is_file() => replace_open(from, to),
         renamed => renamed,
@@ -172,7 +210,7 @@ fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
 /// this fails, the next directory listing tries again.
 fn finish_replacement(moved_path: &Path) {
     if move_back(moved_path).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-        let _ = remove(moved_path);
+        let _ = remove(At { dir: None, path: moved_path });
     }
 }
 
@@ -189,7 +227,7 @@ fn move_back(moved_path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn link(At { path: from, .. }: At<'_>, At { path: to, .. }: At<'_>) -> io::Result<()> {
     fs::hard_link(from, to).map_err(|error| match is_one_of(&error, &[ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED]) {
         true => io::Error::new(io::ErrorKind::Unsupported, error),
         false => error,
@@ -197,7 +235,7 @@ pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Removes a file. The name can be reused immediately, and open handles remain usable.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
+pub(super) fn remove(At { path, .. }: At<'_>) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
@@ -211,8 +249,24 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lists `dir` after cleaning up any removals and replacements that a crash interrupted.
-pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
+/// Lists `dir` in any order.
+pub(super) fn list(dir: At<'_>) -> io::Result<Vec<DirEntry>> {
+    let mut entries = Vec::new();
+    for entry in read_dir(dir.path)? {
+        let entry = entry?;
+        let metadata = match metadata(&entry) {
+            // Another thread removed the file after it was listed.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            metadata => metadata?,
+        };
+        let is_dir = metadata.is_dir();
+        entries.push(DirEntry { name: entry.file_name(), is_dir, bytes: if is_dir { 0 } else { metadata.len() } });
+    }
+    Ok(entries)
+}
+
+/// Reads `dir` after cleaning up any removals and replacements that a crash interrupted.
+fn read_dir(dir: &Path) -> io::Result<ReadDir> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         match path.extension().and_then(OsStr::to_str) {
@@ -227,7 +281,7 @@ pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
 }
 
 /// Returns the entry's metadata, or [`io::ErrorKind::NotFound`] if the file has since been removed.
-pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
+fn metadata(entry: &fs::DirEntry) -> io::Result<Metadata> {
     let path = entry.path();
     match path.extension().and_then(OsStr::to_str) {
         Some(REMOVED) => Err(io::ErrorKind::NotFound.into()),
@@ -235,7 +289,7 @@ pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
     }
 }
 
-pub(super) fn free_space(dir: &Path) -> io::Result<u64> {
+pub(super) fn free_space(At { path: dir, .. }: At<'_>) -> io::Result<u64> {
     // Network share paths must end with a separator.
     let dir = to_wide(&fs::canonicalize(dir)?.join(""));
     let mut free = 0;

@@ -44,6 +44,7 @@ expose! {
         fn new(kind: ErrorKind, message: String) -> Self;
         fn read(file: &Path, source: io::Error) -> Self;
         fn unknown(why: impl fmt::Display) -> Self;
+        fn is_deleted(self: &Self) -> bool;
         fn is_out_of_descriptors(self: &Self) -> bool;
         fn is_repairable(self: &Self) -> bool;
         fn is_transient(self: &Self) -> bool;
@@ -61,6 +62,7 @@ expose! {
     }
 
     trait LogExt<E> for Log<E> {
+        fn check_files(self: &Self) -> Result<()>;
         fn check_reserve(self: &Self) -> Result<()>;
         fn damage(self: &Self) -> Option<(u64, Error)>;
         fn env(self: &Self) -> &E;
@@ -111,6 +113,7 @@ expose! {
 
         // Used by the server.
         fn charge_prefetches(self: &Self, keys: usize);
+        fn check_files(self: &Self);
         fn flush_count(self: &Self) -> u64;
         fn has_compaction_backlog(self: &Self) -> bool;
         fn is_compaction_corrupt(self: &Self) -> bool;

@@ -14,6 +14,7 @@
 //! - `durable <= written <= end`, and none of them decreases. Appends are acknowledged in LSN order (rule R8 in `log`).
 //! - A segment is durable before the next is renamed into place (R4), and the rename is durable before anything in the
 //!   new segment is acknowledged (R5).
+//! - A sync only counts if its file still has its name afterwards, because syncing a deleted file succeeds.
 //! - Only one sync runs at a time. Some systems report a failure to one caller only, and every waiting thread must see
 //!   it.
 //! - After a failed write or sync, the log stops writing, syncing and acknowledging (R7), unless a write ran out of
@@ -21,7 +22,7 @@
 //! - Bytes before `written` are not written again, except frames that a roll copies to the next segment.
 //!
 //! **Tripped by** `aof_ack_later_appends`, `aof_roll_without_sync`, `aof_no_dir_sync_on_roll`, `aof_sync_beside_roll`,
-//! `aof_ignore_sync_error` and `aof_tail_after_failed_roll`.
+//! `aof_ignore_sync_error`, `aof_ack_into_deleted_file` and `aof_tail_after_failed_roll`.
 //!
 //! **Limits:** a frame holds at most [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX), and positions are 63
 //! bits wide.
@@ -593,6 +594,19 @@ impl<E: Env> Log<E> {
         }
     }
 
+    /// Poisons the log if its active segment or a [held](Env::hold_dir) directory has been deleted. Every sync checks
+    /// this too, so it is only needed for writes that are not synced, and for a log that is idle.
+    pub(crate) fn check_files(&self) -> Result<()> {
+        let inner = &*self.0;
+        // Leave the check to the next call rather than wait for a write, which may hang.
+        let Some(active) = inner.io.try_lock().map(|io| Arc::clone(&io.active)) else { return Ok(()) };
+        let Err(error) = inner.env.disk().check_file(&active.file, &active.path) else { return Ok(()) };
+
+        // The log itself may have dropped the segment since, and after closing it no longer owns its files.
+        let is_in_use = Arc::ptr_eq(&active, &inner.io.lock().active) && !inner.is_closed.load(Ordering::Acquire);
+        if is_in_use { Err(inner.fail(Error::io("write", &active.path, error))) } else { Ok(()) }
+    }
+
     /// Returns the error that poisoned the log, if any.
     pub fn poisoned(&self) -> Option<Error> {
         self.0.check().err()
@@ -656,6 +670,7 @@ impl<E: Env> Log<E> {
         self.sync_for(Lsn(end), FlushCause::Close)?;
         let end = inner.stage_mark(&mut inner.stage.lock())?;
         self.sync_for(Lsn(end), FlushCause::Close)?;
+        self.check_files()?;
         inner.is_closed.store(true, Ordering::Release);
         inner.watch.notify();
         inner.trim();

@@ -177,6 +177,7 @@ pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
 /// and the record store.
 #[doc(hidden)]
 pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("aof_ack_into_deleted_file", "a sync counts although its file has been deleted"),
     ("aof_archive_attempt_forgotten", "an upload is abandoned and forgotten, leaking its object"),
     ("aof_archive_collect_unlisted", "objects that are not committed as archived are deleted, listed or not"),
     ("aof_archive_expired_goes_on", "an upload continues after its segment is truncated"),

@@ -20,7 +20,7 @@ use super::metrics::{FlushCause, FlushSample};
 use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{DiskFile, Env};
+use crate::env::{Disk, DiskFile, Env};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
@@ -499,7 +499,9 @@ impl<E: Env> LogInner<E> {
             count(&self.stats.syncs, 1);
             let end = file.offset(target.lsn);
             planted!(self.env, "aof_sync_range_short" => let end = end - 1);
-            file.file.sync_before(end)
+            file.file.sync_before(end)?;
+            planted!(self.env, "aof_ack_into_deleted_file" => return Ok(()));
+            self.env.disk().check_file(&file.file, &file.path)
         };
 
         let start = self.env.now();

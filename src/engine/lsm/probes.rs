@@ -122,6 +122,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("table_dir_not_synced", "a table's directory entry is not synced before the MANIFEST names it"),
     ("immutable_dropped_before_install", "readers lose a full memtable before its table is installed"),
     ("seq_reused_after_recovery", "sequence numbers of replayed commits are reused"),
+    ("directory_not_held", "files are reached by their paths, whichever directory is there now"),
     ("file_number_reused", "the next file number ignores the files in the directory"),
     ("compaction_drops_tombstone_early", "tombstones are dropped while lower levels hold older versions"),
     ("compaction_ignores_snapshots", "versions that a snapshot sees are dropped"),

@@ -33,6 +33,7 @@ pub(super) fn describe(state: HealthState) -> &'static str {
 
 /// Fails only if the server needs a restart.
 pub(super) fn is_alive(server: &Server) -> Verdict {
+    unless(server.deletion().is_some(), "the data directory or its log was deleted, and writes are refused")?;
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
 

@@ -223,6 +223,13 @@ impl Saves {
         self.backend.databases().refuse_writes(self.refuses_writes());
     }
 
+    /// Records that no snapshot can succeed, without waiting for one to fail.
+    pub(crate) fn note_failure(&self) {
+        let now = HostEnv.now();
+        self.progress.lock().failed.get_or_insert(now);
+        self.update_write_refusal();
+    }
+
     pub(crate) fn refuses_writes(&self) -> bool {
         self.progress().failed.is_some() && self.stops_writes.load(Ordering::Relaxed)
     }

@@ -17,6 +17,7 @@
 //! | `deadlines.rs` | the syncs, uploads and truncations that must happen on their own |
 //! | `leftover_files.rs` | the remaining files after the last close |
 //! | `corruption.rs` | deliberate corruption that verification must detect |
+//! | `moved.rs` | the log for the trial that moves and deletes its directory |
 //! | `shared.rs` | profile-specific state that survives restarts |
 
 mod accessors;
@@ -26,6 +27,7 @@ mod deadlines;
 mod generate;
 mod held;
 mod leftover_files;
+mod moved;
 pub(crate) mod op;
 mod process;
 mod reader;

@@ -5,7 +5,7 @@ use super::op::LogOp;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
 use super::workload::{AofWorkload, End, Follower, Step};
-use super::{Subject, accessors, corruption, deadlines, leftover_files};
+use super::{Subject, accessors, corruption, deadlines, leftover_files, moved};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -59,6 +59,8 @@ impl common::Subject for Subject {
             return true;
         }
 
+        let env = &env.hold_dir(DIR.as_ref()).expect("the log is open");
+        env.disk().displace(true);
         shared.with(|state| state.own.followed.clear());
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
             let follower_env = env.clone();
@@ -86,6 +88,7 @@ impl common::Subject for Subject {
                 reader::check_followers_finished(shared);
             }
             drop(aof);
+            env.disk().displace(false);
         })
     }
 
@@ -110,6 +113,7 @@ impl common::Subject for Subject {
             leftover_files::check_no_strays(env, shared);
             corruption::check_detected(env, shared, &aof);
         }
+        moved::check(env, shared);
     }
 
     fn between(harness: &mut Harness, shared: &Shared, end: End) {

@@ -22,6 +22,7 @@
 //! | `mistakes.rs` | rotten backups, restores, repairs and writes that escape their transactions |
 //! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
 //! | `corrupt_blocks.rs` | a second database, which keeps working around corrupt table blocks |
+//! | `moved.rs` | the database for the trial that moves and deletes its directories |
 //! | `answers.rs` | the runs that [`meta`] compares |
 
 pub(crate) mod answers;
@@ -36,6 +37,7 @@ mod handles;
 mod idle;
 mod maintain;
 mod mistakes;
+mod moved;
 pub(crate) mod op;
 mod opened;
 pub(crate) mod options;

@@ -9,7 +9,7 @@ use super::recorder::{DIR, INTERNAL_STEP, state_hash};
 use super::upgrades::Shop;
 use super::workload::{End, EngineWorkload, Layout, Step};
 use super::{Own, Shared, State, Subject, answers, backups, corrupt_blocks, counter, idle};
-use super::{mistakes, scratch, starvation, typed, watcher};
+use super::{mistakes, moved, scratch, starvation, typed, watcher};
 use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
 use crate::check::{format_markers, secrets};
@@ -58,6 +58,8 @@ impl shared::Subject for Subject {
     /// Opens the database, serves the clients, and then closes or drops it. Returns whether the process should exit.
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
         let Some(opened) = recover(env, shared, false) else { return true };
+        let env = &opened.engine.env().hold_dir(DIR.as_ref()).expect("the database is open");
+        env.disk().displace(true);
         let watchers = Rc::default();
         shared.run_clients(env, |number| Client::new(env, shared, &opened, number, &watchers), Client::step);
         env.deny_space_to_jobs(false);
@@ -73,6 +75,7 @@ impl shared::Subject for Subject {
         for watcher in watchers.take() {
             watcher.join();
         }
+        env.disk().displace(false);
         is_done
     }
 
@@ -104,6 +107,7 @@ impl shared::Subject for Subject {
         starvation::check(env, shared);
         mistakes::check(env, shared);
         corrupt_blocks::check(env, shared);
+        moved::check(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {

@@ -12,10 +12,6 @@ impl SimDisk {
         self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(dir)).map(drop)
     }
 
-    pub(crate) fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.change(Event::Remove, (dir, None), false, |disk| disk.remove_dir(dir)).map(drop)
-    }
-
     /// Returns the inode at `path`, and whether it is a directory. This does not count as an operation.
     pub(crate) fn look_up(&self, path: &Path) -> io::Result<(u32, bool)> {
         look_up(&live_world()?.disk(self.process).borrow(), path)

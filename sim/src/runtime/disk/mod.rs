@@ -11,7 +11,8 @@
 //! - a failed file sync marks pages clean without making them durable. The process can still read them, but no later
 //!   sync writes them, and they may be evicted from the page cache at a restart or on request. A failed directory sync
 //!   writes some of the changes and leaves the rest for the next sync;
-//! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
+//! - handles and held directories follow inodes across rename and remove. A process crash keeps the page cache and
+//!   releases locks.
 //!
 //! **Each operation** begins and ends with a switch point, where the scheduler may switch threads. In between, it gets
 //! its index in the fault plan and its latency, and then takes effect, subject to faults. The process may crash just
@@ -25,6 +26,7 @@ mod change;
 mod crash;
 #[cfg(feature = "turmoil")]
 mod dirs;
+mod held;
 mod intercept;
 #[cfg(all(feature = "record", target_os = "linux"))]
 pub(crate) mod recorded;
@@ -118,6 +120,7 @@ fn hash_write(world: &World, bytes: &[u8], offset: u64) -> u64 {
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     pub(crate) process: Process,
+    held: held::HeldDirs,
 }
 
 /// An open file on a [`SimDisk`].
@@ -297,11 +300,16 @@ fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) ->
 
 impl SimDisk {
     pub(crate) fn new(process: Process) -> SimDisk {
-        SimDisk { process }
+        SimDisk { process, held: None }
     }
 
     fn file(&self, inode: u32, writable: bool) -> SimFile {
         SimFile { inode, process: self.process, writable }
+    }
+
+    #[track_caller]
+    pub(crate) fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.change(Event::Remove, (dir, None), false, |disk| disk.remove_dir(&self.resolve(disk, dir)?)).map(drop)
     }
 
     /// Applies a directory mutation, which may fail on a full disk if `needs_space` is set.
@@ -336,11 +344,12 @@ impl Disk for SimDisk {
     #[track_caller]
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
         if mode == OpenMode::CreateNew {
-            let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(path))?;
+            let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(&self.resolve(disk, path)?))?;
             return Ok(self.file(inode, true));
         }
         read_only_op(self.process, |world, _| {
-            let inode = world.disk(self.process).borrow_mut().open(path)?;
+            let present_path = self.resolve(&world.disk(self.process).borrow(), path)?;
+            let inode = world.disk(self.process).borrow_mut().open(&present_path)?;
             world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
             let describe = || path.display().to_string();
             world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, describe);
@@ -350,22 +359,25 @@ impl Disk for SimDisk {
 
     #[track_caller]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.change(Event::Rename, (from, Some(to)), false, |disk| disk.rename(from, to)).map(drop)
+        let rename = |disk: &mut DiskState| disk.rename(&self.resolve(disk, from)?, &self.resolve(disk, to)?);
+        self.change(Event::Rename, (from, Some(to)), false, rename).map(drop)
     }
 
     #[track_caller]
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.change(Event::Link, (from, Some(to)), true, |disk| disk.link(from, to)).map(drop)
+        let link = |disk: &mut DiskState| disk.link(&self.resolve(disk, from)?, &self.resolve(disk, to)?);
+        self.change(Event::Link, (from, Some(to)), true, link).map(drop)
     }
 
     #[track_caller]
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.change(Event::Remove, (path, None), false, |disk| disk.remove(path)).map(drop)
+        self.change(Event::Remove, (path, None), false, |disk| disk.remove(&self.resolve(disk, path)?)).map(drop)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         read_only_op(self.process, |world, _| {
-            let (inode, entries) = world.disk(self.process).borrow().list(dir)?;
+            let disk = world.disk(self.process).borrow();
+            let (inode, entries) = disk.list(&self.resolve(&disk, dir)?)?;
             let describe = || dir.display().to_string();
             world.core.borrow_mut().event_named(Event::List, u64::from(inode), entries.len() as u64, describe);
             Ok(entries)
@@ -376,8 +388,9 @@ impl Disk for SimDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
         for ancestor in dir.ancestors() {
-            if live_world()?.disk(self.process).borrow().is_dir(ancestor)? {
-                if let Some(parent) = ancestor.parent() {
+            let present_path = self.resolve(&live_world()?.disk(self.process).borrow(), ancestor)?;
+            if live_world()?.disk(self.process).borrow().is_dir(&present_path)? {
+                if let Some(parent) = present_path.parent() {
                     self.sync_dir(parent)?;
                 }
                 break;
@@ -386,13 +399,13 @@ impl Disk for SimDisk {
         }
 
         for dir in missing.into_iter().rev() {
-            match self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(dir)) {
+            match self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(&self.resolve(disk, dir)?)) {
                 // `AlreadyExists` only means that another thread created the directory first.
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
             if let Err(error) = self.sync_dir(dir.parent().unwrap_or(Path::new("/"))) {
-                self.change(Event::Remove, (dir, None), false, |disk| disk.remove_dir(dir))?;
+                self.remove_dir(dir)?;
                 return Err(error);
             }
         }
@@ -405,7 +418,8 @@ impl Disk for SimDisk {
             self.process,
             DiskOp::Sync,
             |world, me| {
-                let prepared = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
+                let present_path = self.resolve(&world.disk(self.process).borrow(), dir)?;
+                let prepared = world.disk(self.process).borrow_mut().begin_sync_dir(&present_path)?;
                 yield_during_sync(world, me);
                 Ok(prepared)
             },
@@ -415,7 +429,11 @@ impl Disk for SimDisk {
 
     #[track_caller]
     fn lock_dir(&self, dir: &Path) -> io::Result<SimDirLock> {
-        let inode = self.change(Event::LockDir, (dir, None), false, |disk| disk.lock_dir(dir))?;
+        let inode = self.change(Event::LockDir, (dir, None), false, |disk| {
+            let inode = disk.lock_dir(&self.resolve(disk, dir)?)?;
+            self.note_locked(disk, dir, inode)?;
+            Ok(inode)
+        })?;
         Ok(SimDirLock { inode, process: self.process })
     }
 
@@ -426,6 +444,14 @@ impl Disk for SimDisk {
             let capacity = world.core.borrow().faults.config.capacity_bytes;
             Ok(capacity.map_or(1 << 40, |capacity| capacity.saturating_sub(disk.used_bytes())))
         })
+    }
+
+    fn check_dirs(&self) -> io::Result<()> {
+        self.check_present(None)
+    }
+
+    fn check_file(&self, file: &SimFile, path: &Path) -> io::Result<()> {
+        self.check_present(Some((path, file.inode)))
     }
 }
 

@@ -98,6 +98,7 @@ pub(crate) struct DiskState {
     pub(crate) unmounted: Option<&'static str>,
     /// A directory whose files cannot be removed.
     pub(crate) undeletable: Option<&'static str>,
+    pub(super) process_dirs: super::held::ProcessDirs,
     pub(crate) targeted_faults: super::targeted_faults::TargetedFaults,
 }
 
@@ -149,6 +150,7 @@ impl DiskState {
     /// Prepares the disk for a new process by dropping all handles and locks, and any pages marked for eviction.
     pub(crate) fn begin_incarnation(&mut self, incarnation: u64) {
         self.incarnation = incarnation;
+        self.process_dirs = Default::default();
         self.locks.clear();
         for node in &mut self.nodes {
             let Node::File(file) = node else { continue };

@@ -43,11 +43,12 @@ impl<P: Platform> PeerIdentities<P> {
     /// # Errors
     /// Fails if the file is unreadable or malformed.
     pub fn open(
+        env: P,
         dir: &Path,
         own: u64,
         is_new: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<PeerIdentities<P>, String> {
-        let dir = NodeDir::new(dir);
+        let dir = NodeDir::in_env(env, dir);
         let peers = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
         let starts = Incarnations::open(&dir)?;
         let peers = Mutex::<P, _>::new(peers);
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn a_peer_that_returns_with_another_log_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || PeerIdentities::<StdEnv>::open(dir.path(), 1, || false);
+        let open = || PeerIdentities::open(StdEnv, dir.path(), 1, || false);
         let known = open().unwrap();
         known.check(NodeId(2), 20, true).unwrap();
         known.check(NodeId(3), 30, true).unwrap();

@@ -41,7 +41,7 @@ impl<P: Platform> Shared<P> {
             waiting_bytes: backlogs.iter().map(|backlog| backlog.bytes.load(Ordering::Relaxed)).sum(),
             watches: self.feed.watches.load(Ordering::Relaxed),
             leases: self.keeper.count() as u64,
-            free_bytes: P::current().disk().free_space(&self.dir).ok(),
+            free_bytes: self.env().disk().free_space(&self.dir).ok(),
             ..Statistics::default()
         };
 

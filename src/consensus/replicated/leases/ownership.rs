@@ -76,7 +76,7 @@ impl<P: Platform> Ownership<P> {
             state => matches!(state, State::Unclaimed),
         };
 
-        let env = P::current();
+        let env = node.membership.dir.env();
         let path = dir.join(LOCK_DIR);
         let error = match env.disk().create_dir_all(&path).and_then(|()| env.disk().lock_dir(&path)) {
             Ok(file_lock) => {

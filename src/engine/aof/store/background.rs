@@ -145,6 +145,7 @@ impl<E: Env> Shared<E> {
 
     /// Does each kind of work once, and returns the first failure.
     fn round(&self, state: &mut LoopState) -> Result<()> {
+        self.log.check_files()?;
         let spare = self.prepare_spare(state);
         let retained = self.retain_once();
         self.archive_once();

@@ -70,7 +70,7 @@ use super::manifest::{Edit, Manifest, SegmentEntry};
 use super::reader_pool::ReaderPool;
 use crate::base::logging;
 use crate::base::{Error, Result, report_panic, while_dropping};
-use crate::env::{Disk, Env, EnvJoin, Mono, Mutex, StdEnv};
+use crate::env::{Disk, Env, EnvJoin, Mono, Mutex, StdEnv, hold_and_lock};
 use crate::log::handle::Log;
 use crate::log::metrics::FlushCause;
 use crate::log::types;
@@ -80,7 +80,6 @@ use background::Background;
 use errors::Errors;
 use flush::Flusher;
 use retention::RetentionState;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -184,15 +183,6 @@ pub struct RecoveryReport {
     pub archive: ReconcileReport,
 }
 
-fn lock<E: Env>(env: &E, dir: &Path) -> Result<DirLockOf<E>> {
-    let disk = env.disk();
-    disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
-    disk.lock_dir(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
-        _ => Error::io("lock", dir, error),
-    })
-}
-
 impl<E: Env> Aof<E> {
     /// Opens the store in directory `dir` of `env`, creating it if there is none.
     ///
@@ -209,7 +199,8 @@ impl<E: Env> Aof<E> {
     fn open_dir(env: E, dir: &Path, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
         config.validate()?;
         let dir = &env.disk().absolute(dir);
-        let dir_lock = lock(&env, dir)?;
+        env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+        let (env, dir_lock) = hold_and_lock(&env, dir)?;
         // This must come first, because opening the log would create a new one if its files are missing.
         let prepared = reconcile::prepare(&env, dir)?;
 
@@ -301,7 +292,7 @@ impl<E: Env> Aof<E> {
         Ok(next)
     }
 
-    /// Returns the directory.
+    /// Returns the absolute path at which the directory was opened, even if it has been moved since.
     pub fn path(&self) -> &Path {
         &self.shared.dir
     }

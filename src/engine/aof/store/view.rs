@@ -9,7 +9,7 @@ use super::{AofConfig, archiving};
 use crate::aof::archive::remote::{self, RemoteSegments};
 use crate::aof::manifest::ManifestView;
 use crate::base::Result;
-use crate::env::Env;
+use crate::env::{Disk, Env, hold_if_present};
 use crate::log::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::names::segment_name;
 use crate::log::read::{ReadAt, SegmentReader};
@@ -34,6 +34,8 @@ impl<E: Env> StoreView<E> {
     /// # Errors
     /// Same as [`ReadOnlyChain::open`] and [`ManifestView::open`].
     pub(super) fn open(env: E, dir: &Path, config: &AofConfig) -> Result<Arc<StoreView<E>>> {
+        let dir = &env.disk().absolute(dir);
+        let env = hold_if_present(&env, dir)?;
         let mut local = ReadOnlyChain::open(env.clone(), dir, config.encryption.clone())?;
         local.include_corrupt_tail()?;
         let local = Arc::new(local);

@@ -225,3 +225,30 @@ fn object_and_manifest_corruption_is_reported() {
     }
     assert!(reader.verify().unwrap().is_clean());
 }
+
+#[test]
+#[cfg(unix)]
+#[expect(clippy::disallowed_methods, reason = "the test acts as an operator")]
+fn writer_and_view_follow_their_directory_until_it_is_deleted() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, aside] = ["log", "aside"].map(|name| root.path().join(name));
+    let config = AofConfig { segment_bytes: 8 << 10, preallocate: false, ..AofConfig::default() };
+    let (log, _) = Aof::open(StdEnv, &dir, config.clone()).unwrap();
+    let view = Aof::open_read_only(StdEnv, &dir, config.clone()).unwrap();
+
+    std::fs::rename(&dir, &aside).unwrap();
+    std::fs::create_dir(&dir).unwrap();
+    for _ in 0..20 {
+        log.append_sync(&[7; 1000]).unwrap();
+    }
+    log.close().unwrap();
+    assert_eq!(view.cursor(CursorStart::First).unwrap().map(Result::unwrap).count(), 20);
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+
+    let (log, _) = Aof::open(StdEnv, &aside, config).unwrap();
+    assert_eq!(log.next_id(), 21);
+    std::fs::remove_dir_all(&aside).unwrap();
+    assert!(log.append_sync(b"lost").unwrap_err().is_deleted());
+    assert!(log.close().unwrap_err().is_deleted());
+    assert!(!aside.exists());
+}

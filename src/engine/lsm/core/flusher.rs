@@ -133,6 +133,7 @@ impl<'a, E: Env> Flusher<'a, E> {
 
     fn run_idle_tasks(&mut self) {
         let core = self.core;
+        core.check_files();
         core.chunks.trim();
         if !core.options.wal {
             // A flush may have consumed the reserve (ballast) file, and space only returns once the caller truncates

@@ -36,7 +36,7 @@ use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::logging;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
+use crate::env::{Condvar, Disk, Env, Mutex, hold_and_lock, memory_limit};
 use crate::log::compact::Layout;
 use crate::log::knobs as log_knobs;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
@@ -66,7 +66,6 @@ use crate::lsm::versions::tree::{
 use crate::lsm::versions::version::{Edits, ReplayedTree, TableMap, Version};
 use crate::planted;
 use std::collections::VecDeque;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -75,7 +74,7 @@ use std::sync::{Arc, OnceLock};
 pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<E>> {
     options.validate()?;
     let dir = &*env.disk().absolute(dir);
-    let dir_lock = lock(&env, dir, &options)?;
+    let (env, dir_lock) = lock(&env, dir, &options)?;
     let mut found = Found::list(&env, dir)?;
     let mut durable = found.read_manifest(&env, &options)?;
     durable.trees.retain(|id, tree| tree.name != staged_name(*id));
@@ -85,6 +84,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
 
     let gate = Gate::open(dir, durable.marker.as_ref(), options.compatible_with)?;
     let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
+    let env = pair.as_ref().map_or(env, |pair| pair.env.clone());
     if pair.is_some()
         && let Some(cold) = &options.cold
     {
@@ -161,15 +161,13 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     Ok(parts.into_core(durable.next_keyspace, last_seq, manifest_no + 1))
 }
 
-pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Result<<E::Disk as Disk>::DirLock> {
-    let disk = env.disk();
+/// Locks `dir`, and returns the environment that holds it.
+pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Result<(E, <E::Disk as Disk>::DirLock)> {
     if options.create_if_missing {
-        disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+        env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     }
-    disk.lock_dir(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
-        _ => Error::io("lock", dir, error),
-    })
+    planted!(env, "directory_not_held" => return Ok((env.clone(), hold_and_lock(env, dir)?.1)));
+    hold_and_lock(env, dir)
 }
 
 /// The state recorded in the MANIFEST.

@@ -152,7 +152,7 @@ impl<E: Env> Engine<E> {
         Ok(engine)
     }
 
-    /// Returns the environment that the engine runs in.
+    /// Returns the environment that the engine runs in, which [holds](Env::hold_dir) the engine's directories.
     pub fn env(&self) -> &E {
         &self.own().env
     }
@@ -531,6 +531,12 @@ impl<E: Env> Engine<E> {
         self.core().halted.load(Ordering::Acquire)
     }
 
+    /// [Poisons](Self::is_poisoned) the database if its directory or WAL has been deleted. An idle database does not
+    /// notice that by itself.
+    pub(crate) fn check_files(&self) {
+        self.core().check_files();
+    }
+
     /// Returns the error that writes get once the database [is poisoned](Self::is_poisoned).
     pub(crate) fn poison_error(&self) -> Option<Error> {
         if self.is_poisoned() { self.core().state.lock().poisoned.clone() } else { None }
@@ -580,7 +586,7 @@ impl<E: Env> Engine<E> {
         self.here().0.close()
     }
 
-    /// Returns the directory.
+    /// Returns the absolute path at which the directory was opened, even if it has been moved since.
     pub fn path(&self) -> &Path {
         &self.own().dir
     }

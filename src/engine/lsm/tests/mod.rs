@@ -22,6 +22,7 @@ mod keyspaces;
 mod large_batch;
 mod merge;
 mod model;
+mod moved_dirs;
 mod multi_get;
 mod no_log;
 mod open;

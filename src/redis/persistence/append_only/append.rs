@@ -68,6 +68,11 @@ impl<E: Env> AppendFile<E> {
         self.path = path.to_path_buf();
     }
 
+    /// Fails if the file has been deleted.
+    pub(super) fn check(&self) -> Result<()> {
+        self.env.disk().check_file(&self.file, &self.path).map_err(|error| Error::io("write", &self.path, error))
+    }
+
     /// Returns the length of the file.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes

@@ -34,6 +34,7 @@ use super::manifest::{Manifest, Part};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
 use crate::planted;
+use aidb_engine::internal::hold_and_lock;
 use aidb_engine::internal::{ErrorExt, write_beside};
 use std::fmt;
 use std::io;
@@ -128,9 +129,9 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// Any I/O error.
     pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
-        let disk = env.disk();
         let dir = paths.dir();
-        let lock = lock_and_clean_dir(&env, &dir)?;
+        let (env, lock) = lock_and_clean_dir(&env, &dir)?;
+        let disk = env.disk();
         let parts = files.paths(&paths);
         let base = if files.manifest.base.is_some() { parts.first() } else { None };
         let Files { mut manifest, is_legacy } = files;
@@ -198,7 +199,7 @@ impl<E: Env> CommandLog<E> {
     pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
         let dir = paths.dir();
         let manifest = paths.manifest();
-        let lock = lock_and_clean_dir(&env, &dir)?;
+        let (env, lock) = lock_and_clean_dir(&env, &dir)?;
         let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -394,7 +395,18 @@ impl<E: Env> CommandLog<E> {
         let synced = sync().inspect_err(|error| {
             self.writer.lock().stopped.get_or_insert_with(|| (number, error.clone()));
         });
-        synced.and(annotated).map(|()| bytes)
+        synced.and_then(|()| self.check_files()).and(annotated).map(|()| bytes)
+    }
+
+    /// Stops the log if its current increment or its directory has been deleted. Every sync checks this too.
+    ///
+    /// # Errors
+    /// Names what was deleted. Appends then fail until the log is rewritten, which requires the directory.
+    pub fn check_files(&self) -> Result<()> {
+        let writer = &mut *self.writer.lock();
+        writer.file.check().inspect_err(|error| {
+            writer.stopped.get_or_insert_with(|| (writer.number, error.clone()));
+        })
     }
 
     /// Syncs the current increment. A stopped log is skipped, because the rewrite will discard its failed increment.
@@ -496,8 +508,10 @@ impl<E: Env> CommandLog<E> {
             let from = dir.join(format!("{}{TEMP_SUFFIX}", part.name));
             let to = dir.join(&part.name);
             if len(disk, &from)?.is_some() {
+                // Hold the lock, so that no check mistakes the rename for a deletion.
+                let mut writer = self.writer.lock();
                 disk.rename(&from, &to).map_err(|error| Error::io("rename to", &to, error))?;
-                self.writer.lock().file.renamed(&to);
+                writer.file.renamed(&to);
             }
         }
 
@@ -594,20 +608,17 @@ impl Manifest {
 }
 
 /// Creates the log directory if necessary, locks it, and removes temporary files left by an earlier process.
-fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
-    let disk = env.disk();
-    disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
-    let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
-        _ => Error::io("lock", dir, error),
-    })?;
-    sync_log_dir(env, dir)?;
-    let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
+/// Returns the environment that holds the directory.
+fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<(E, <E::Disk as Disk>::DirLock)> {
+    env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+    let (env, lock) = hold_and_lock(env, dir)?;
+    sync_log_dir(&env, dir)?;
+    let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
     let leftovers = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMP_SUFFIX));
     for path in leftovers.map(|entry| dir.join(&entry.name)) {
-        remove(env, &path)?;
+        remove(&env, &path)?;
     }
-    Ok(lock)
+    Ok((env, lock))
 }
 
 /// Syncs the log directory. An earlier process may have crashed before its last manifest was durable, and we are about

@@ -226,7 +226,8 @@ impl<E: Env> Manifest<E> {
 
     fn sync_records(&self) -> std::io::Result<()> {
         planted!(self.env, "manifest_not_synced" => return Ok(()));
-        self.file.sync(SyncKind::Data)
+        self.file.sync(SyncKind::Data)?;
+        self.env.disk().check_file(&self.file, &self.path)
     }
 
     /// Extends the file to fit a record that is `bytes` long.

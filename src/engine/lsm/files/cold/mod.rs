@@ -24,7 +24,7 @@ pub mod format;
 use super::file_names::{COLD, CURRENT, FileType};
 use super::gate;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, read_file, write_file_atomic};
+use crate::env::{Disk, Env, hold_and_lock, hold_if_present, read_file, write_file_atomic};
 use format::Mark;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -175,6 +175,8 @@ pub(in crate::lsm) struct Pair<E: Env> {
     /// have ended before syncing the directory. Installing the first cold table syncs it too.
     unsynced_dir: Option<PathBuf>,
     pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
+    /// The environment that holds both directories.
+    pub(in crate::lsm) env: E,
 }
 
 impl<E: Env> Pair<E> {
@@ -206,10 +208,8 @@ impl<E: Env> Pair<E> {
             return Err(missing_dir_error(env, dir, Some(&cold.dir), cold_tables));
         }
 
-        let lock = env.disk().lock_dir(&cold.dir).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
-            _ => Error::io("lock", &cold.dir, error),
-        })?;
+        let (env, lock) = hold_and_lock(env, &cold.dir)?;
+        let env = &env;
         let main_marker = MarkerFile::read(env, dir)?;
         let cold_marker = MarkerFile::read(env, &cold.dir)?;
         check_ownership(env, dir, &main_marker, &cold.dir, &cold_marker, cold_tables)?;
@@ -227,6 +227,7 @@ impl<E: Env> Pair<E> {
             markers: outdated.map(|(at, marker, _)| (at.to_path_buf(), marker)).collect(),
             unsynced_dir,
             lock,
+            env: env.clone(),
         }))
     }
 
@@ -270,6 +271,14 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
         }
         _ => Ok(Some(cold)),
     }
+}
+
+/// Returns an environment that holds `dir` and its cold directory for read-only access.
+pub(in crate::lsm) fn hold_both<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<E> {
+    let env = hold_if_present(env, dir)?;
+    // If the cold directory is needed and cannot be found, `find` reports why.
+    let cold = given.cloned().or_else(|| last_used(&env, dir).ok()?);
+    Ok(cold.and_then(|cold| env.hold_dir(&cold.dir).ok()).unwrap_or(env))
 }
 
 /// Locates the cold directory for read-only access. `cold_tables` is the number of cold tables in the MANIFEST.

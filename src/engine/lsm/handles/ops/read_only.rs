@@ -196,6 +196,7 @@ impl<E: Env> Engine<E> {
         let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
         let cache = BlockCache::new(options.first_cache_bytes());
         let dir = env.disk().absolute(path);
+        let env = cold::hold_both(&env, &dir, options.cold.as_ref())?;
         let context = ScanContext {
             env: &env,
             dir: &dir,

@@ -22,7 +22,7 @@ pub(super) struct Dirs<'a, E: Env> {
 impl<'a, E: Env> Dirs<'a, E> {
     /// Locks `main` and its cold directory: the one in the options, or else the last one known.
     pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
-        let mut locks = vec![lock(env, main, options)?];
+        let mut locks = vec![lock(env, main, options)?.1];
         let known = cold::known(env, main, options.cold.as_ref());
         let cold = ignore_harmless_corruption(env, main, options.encryption.as_ref(), known)?;
         let mut cold_tables = SortedSet::new();
@@ -37,7 +37,7 @@ impl<'a, E: Env> Dirs<'a, E> {
                 _ => Error::io("list", dir, error),
             })?;
             cold_tables.extend(entries.iter().filter_map(|entry| FileType::parse(&entry.name).table()));
-            locks.push(lock(env, dir, &Options { create_if_missing: false, ..options.clone() })?);
+            locks.push(lock(env, dir, &Options { create_if_missing: false, ..options.clone() })?.1);
         }
         Ok(Dirs { main, cold, cold_tables, _locks: locks })
     }

@@ -1,0 +1,172 @@
+//! An operator moves, swaps or deletes the directories of an open database, on the real file system.
+#![cfg(unix)]
+#![expect(clippy::disallowed_methods, reason = "the tests act as an operator")]
+
+use crate::{ColdStorage, DB, Durability, Error, Options, Result, WriteBatch, WriteOptions};
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+fn options(cold: Option<&Path>) -> Options {
+    let cold = cold.map(ColdStorage::at);
+    Options {
+        durability: Durability::Os,
+        memtable_bytes: 32 << 10,
+        wal_segment_bytes: 32 << 10,
+        cold,
+        ..Options::default()
+    }
+}
+
+/// Writes enough to roll the WAL, and compacts it.
+fn fill(db: &DB, rows: Range<u8>) {
+    for row in rows {
+        db.put([row], [row; 2000]).unwrap();
+    }
+    db.force_compaction().unwrap();
+}
+
+fn put_synced(db: &DB) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    batch.put([0], "synced");
+    db.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) }).map(drop)
+}
+
+fn count(db: &DB) -> usize {
+    db.iter().map(Result::unwrap).count()
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.append(&mut files(&path));
+        } else {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
+}
+
+fn move_contents(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::rename(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}
+
+fn assert_deleted<T>(result: Result<T>) {
+    let error: Error = result.err().expect("the call must fail");
+    assert!(error.is_deleted() && error.to_string().contains("was deleted"), "{error}");
+}
+
+#[test]
+fn restored_backup_in_place_of_an_open_database_is_untouched() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, aside, backups] = ["data", "aside", "backups"].map(|name| root.path().join(name));
+    let db = DB::open(&dir, options(None)).unwrap();
+    fill(&db, 0..10);
+    db.backup(&backups).unwrap();
+    let view = DB::open_read_only(&dir, options(None)).unwrap();
+
+    fs::rename(&dir, &aside).unwrap();
+    crate::backup::restore(&backups, None, &dir).unwrap();
+    let restored = files(&dir);
+    fill(&db, 10..60);
+    put_synced(&db).unwrap();
+    view.refresh().unwrap();
+    assert_eq!(view.iter().count(), 60);
+    assert_eq!(db.path(), dir);
+    assert!(files(&dir) == restored);
+
+    // The new directory can be used while the old handle is open.
+    let successor = DB::open(&dir, options(None)).unwrap();
+    fill(&successor, 100..105);
+    db.close().unwrap();
+    assert_eq!(count(&successor), 15);
+    assert_eq!(count(&DB::open(&aside, options(None)).unwrap()), 60);
+}
+
+#[test]
+fn switched_symlink_and_moved_cold_directory_are_not_followed() {
+    let root = tempfile::tempdir().unwrap();
+    let [current, blue, green] = ["current", "blue", "green"].map(|name| root.path().join(name));
+    fs::create_dir(&blue).unwrap();
+    symlink(&blue, &current).unwrap();
+    let db = DB::open(current.join("data"), options(Some(&current.join("cold")))).unwrap();
+    fill(&db, 0..30);
+
+    for name in ["data", "cold"] {
+        fs::create_dir_all(green.join(name)).unwrap();
+    }
+    fs::remove_file(&current).unwrap();
+    symlink(&green, &current).unwrap();
+    fill(&db, 30..60);
+    db.close().unwrap();
+
+    assert!(files(&green).is_empty());
+    assert_eq!(count(&DB::open(blue.join("data"), options(Some(&blue.join("cold")))).unwrap()), 60);
+}
+
+#[test]
+fn writes_and_close_fail_after_a_deletion_while_reads_work() {
+    let probes: [fn(&DB); 3] = [|db| assert_deleted(put_synced(db)), DB::check_files, |_| {}];
+    for (victim, probe) in
+        ["data", "data/wal", "cold"].into_iter().flat_map(|victim| probes.map(|probe| (victim, probe)))
+    {
+        let root = tempfile::tempdir().unwrap();
+        let db = DB::open(root.path().join("data"), options(Some(&root.path().join("cold")))).unwrap();
+        fill(&db, 0..3);
+        put_synced(&db).unwrap();
+
+        // Hard links keep the files alive, but no restart would find them.
+        let victim = root.path().join(victim);
+        for (number, path) in files(&victim).keys().enumerate() {
+            let _ = fs::hard_link(path, root.path().join(number.to_string()));
+        }
+        fs::remove_dir_all(&victim).unwrap();
+
+        probe(&db);
+        assert_eq!(count(&db), 3);
+        assert_deleted(db.close());
+        assert!(!victim.exists());
+    }
+}
+
+#[test]
+fn unsynced_writes_fail_after_a_deletion() {
+    for durability in [Durability::Os, Durability::Buffered] {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("data");
+        let db = DB::open(&dir, Options { durability, ..Options::default() }).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
+
+        let put_slowly = |_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            db.put("key", "value")
+        };
+        assert_deleted((0..6000).map(put_slowly).find(Result::is_err).unwrap_or(Ok(())));
+    }
+}
+
+#[test]
+fn exchanged_contents_are_untouched() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, aside, copy] = ["data", "aside", "copy"].map(|name| root.path().join(name));
+    let db = DB::open(&dir, options(None)).unwrap();
+    fill(&db, 0..3);
+    db.checkpoint(&copy).unwrap();
+    db.put([3], "acknowledged").unwrap();
+
+    move_contents(&dir, &aside);
+    move_contents(&copy, &dir);
+    let restored = files(&dir);
+    db.force_compaction().unwrap_err();
+    assert_deleted(put_synced(&db));
+    db.close().unwrap_err();
+
+    assert!(files(&dir) == restored);
+    assert_eq!(count(&DB::open(&aside, options(None)).unwrap()), 4);
+}
