@@ -682,6 +682,11 @@ impl LogBuffer {
         Ok(self.push(env, &mark, Some(crc32c(&[], &parts)), durable)?.map(|appended| appended.end.0))
     }
 
+    /// Returns the end of the last user frame, or the start of the segment if it has none.
+    pub(super) fn content_end(&self) -> u64 {
+        self.content_end.max(self.segment.base_lsn)
+    }
+
     /// Drains the staged frames into `batch`, swapping buffers to avoid an allocation.
     pub(super) fn take<E: Env>(&mut self, env: &E, batch: &mut FrameBatch) {
         assert!(batch.bytes.is_empty(), "a batch is written before the next");

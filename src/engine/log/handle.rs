@@ -471,6 +471,11 @@ impl<E: Env> Log<E> {
         Lsn(self.0.durable.load(Ordering::Acquire))
     }
 
+    /// Like [`durable`](Self::durable), but excludes trailing MARKs, whose loss would lose no data.
+    pub(crate) fn durable_content_end(&self) -> Lsn {
+        self.durable().min(Lsn(self.0.stage.lock().content_end()))
+    }
+
     /// Drops whole segments that end at or before `lsn`; the active segment stays.
     ///
     /// The change is durable when the call returns. Each dropped segment costs a directory sync.
@@ -653,7 +658,7 @@ impl<E: Env> Log<E> {
         inner.watch.notify();
     }
 
-    /// Rejects further appends, syncs the log, writes a MARK, and frees all preallocated space except the disk-full
+    /// Rejects further appends, syncs the log, records its end, and frees all preallocated space except the disk-full
     /// reserve. This is idempotent.
     ///
     /// # Errors
@@ -674,7 +679,19 @@ impl<E: Env> Log<E> {
         inner.is_closed.store(true, Ordering::Release);
         inner.watch.notify();
         inner.trim();
-        Ok(())
+        self.advance_end_marker()
+    }
+
+    /// Records the durable position in the end marker, unless the log is poisoned or in the middle of a roll.
+    fn advance_end_marker(&self) -> Result<()> {
+        let inner = &*self.0;
+        let rolling = inner.rolling.lock();
+        let end = self.durable_content_end();
+        let mut segments = inner.segments.lock();
+        if rolling.is_some() || inner.check().is_err() {
+            return Ok(());
+        }
+        segments.advance_end_marker(end.0).map_err(|error| inner.fail_unless_out_of_fds(error))
     }
 
     /// Returns true once the log will not grow: it was closed, is poisoned, or belongs to the parent process. Takes no

@@ -13,6 +13,7 @@
 //! | `format` | on-disk format |
 //! | `compact` | shorter frames for the engine's WAL |
 //! | `names` | file names and types |
+//! | `end_marker` | how far the log is known to reach |
 //! | `buffer` | frames that are not yet written |
 //! | `segment` | creating, renaming, dropping and recycling segment files |
 //! | `handle` | [`Log`]: the locks, and the state after a failure |
@@ -52,6 +53,7 @@
 //! - **R9** A spare file is kept in reserve so that the log can be opened on a full disk.
 //! - **R10** Opening the log accounts for every file in its directory.
 //! - **R11** A segment that is being read may be unlinked, but is never overwritten.
+//! - **R12** A log that has lost its newest segment, or frames from before its last open or close, is corrupt.
 //!
 //! For each rule, [`PLANTED_BUGS`] or a sibling list has a bug that violates it, which the simulator must detect.
 
@@ -61,6 +63,7 @@ pub(crate) mod compact;
 #[doc(hidden)]
 pub mod crypt;
 mod disk_full;
+mod end_marker;
 pub mod error;
 pub mod format;
 mod group_commit;
@@ -169,6 +172,8 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
 #[doc(hidden)]
 pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
+    ("aof_end_marker_ignored", "a log that has lost its end opens as a shorter one (R12)"),
+    ("aof_end_marker_not_advanced", "the end marker keeps naming the first segment (R12)"),
     ("aof_entry_end_unchecked", "a segment is archived although its end disagrees with the manifest"),
     ("aof_torn_byte_is_damage", "a check reports a write that lacks only its last byte as corruption (R2)"),
 ];

@@ -5,6 +5,7 @@
 //! | 20 digits, `.log` | a segment, by number |
 //! | 20 digits, `.spare` | a file to be reused: a dropped segment, the reserve for a full disk, or an unfinished segment |
 //! | 20 digits, `.upload` | an unfinished object for a store's archive; the store removes it before it opens the log |
+//! | `END-`, a segment number, `-`, a position | the [end marker](super::end_marker) |
 //! | `manifest`, a directory | the log of a store's manifest |
 //! | `ARCHIVE`, and with `.tmp` while it is written | the identity of the archive that has the store's segments |
 //! | `LOCK` | the directory lock, if the caller keeps it here |
@@ -12,9 +13,12 @@
 //!
 //! Called by recovery and by the segment directory, with no lock needed.
 
+use super::end_marker::EndMarker;
+use crate::base::Result;
 use crate::base::sort::SharedSort;
 use crate::env::DirEntry;
 use std::ffi::OsString;
+use std::path::Path;
 
 /// The subdirectory that holds a record store's manifest.
 pub const MANIFEST_DIR: &str = "manifest";
@@ -46,6 +50,8 @@ pub(crate) struct Listing {
     pub(crate) spares: Vec<(u64, u64)>,
     /// Segment numbers of unfinished uploads.
     pub(crate) uploads: Vec<u64>,
+    /// The end markers, oldest first. There is more than one only after a crash.
+    pub(crate) end_markers: Vec<EndMarker>,
     /// All other names.
     pub(crate) unknown: Vec<OsString>,
 }
@@ -63,6 +69,8 @@ impl Listing {
                 listing.spares.push((number, entry.bytes));
             } else if let Some(number) = numbered(".upload") {
                 listing.uploads.push(number);
+            } else if let Some(marker) = file_name.and_then(EndMarker::parse) {
+                listing.end_markers.push(marker);
             } else if !has_reserved_name(&entry) && !entry.belongs_to_volume() {
                 listing.unknown.push(entry.name);
             }
@@ -70,7 +78,18 @@ impl Listing {
 
         listing.segments.order();
         listing.spares.order();
+        listing.end_markers.order();
         listing
+    }
+
+    /// Returns how far the log is known to reach. Nothing is known about a new log, or one from before 0.6.0.
+    pub(crate) fn known_end(&self) -> EndMarker {
+        self.end_markers.last().copied().unwrap_or_default()
+    }
+
+    /// Fails if the newest segment of the log in `dir` is missing.
+    pub(crate) fn check_newest(&self, dir: &Path) -> Result<()> {
+        self.known_end().check_segment(dir, self.segments.last().map_or(0, |(number, _)| *number))
     }
 }
 

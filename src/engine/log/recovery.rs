@@ -5,14 +5,15 @@
 //! directory. A crash may interrupt any step, in which case the next open starts over, so nothing is overwritten or
 //! dropped until its replacement is durable. Rules R1 to R11 are defined in `log`.
 //!
-//! 1. List the directory. Unknown names are left alone and reported (R10).
+//! 1. List the directory. Unknown names are left alone and reported (R10). The segment that the end marker names must
+//!    exist (R12).
 //! 2. Read all segment headers, and check for consecutive numbers, a single log ID and ascending base LSNs (R6). A bad
 //!    header is corruption. Segments numbered below the last segment's `first_no` are dropped files that reappeared,
 //!    and are ignored.
 //! 3. Read and replay every segment but the last. Each ends exactly at its successor's base LSN and was synced before
 //!    the successor was created (R4), so a bad frame is corruption (R2).
-//! 4. Read the last segment up to the first bad frame, `X`. If a later valid frame records a durable LSN past `X`, it
-//!    is corruption (R2). Otherwise the log ends there, cleanly or with a torn write.
+//! 4. Read the last segment up to the first bad frame, `X`. If a later valid frame (R2), the end marker (R12) or the
+//!    caller knows a durable LSN past `X`, it is corruption. Otherwise the log ends there, cleanly or with a torn write.
 //! 5. Let `D` be the highest durable LSN recorded by a valid frame. Frames from `D` to `X` may exist only in the page
 //!    cache, even after a failed sync, so they must be made durable before the caller sees them (R3). Copy them into a
 //!    new segment with base LSN `D`, followed by a marker frame (MARK) that records the copy as durable. They are not
@@ -20,7 +21,7 @@
 //!    belongs to a segment that never got a successor, and is replaced by a MARK of the same length.
 //! 6. Rename the new segment into place and sync the directory (R5). It replaces the last segment if that had no frames
 //!    before `D`, and follows it otherwise. A file with a recovered tail is never appended to (R1).
-//! 7. Replay the last segment.
+//! 7. Replay the last segment, and advance the end marker.
 //!
 //! **After a failed directory sync**, directory entries may exist only in the cache, and a later sync is not guaranteed
 //! to write them. Only the last segment is at risk, because a segment gets frames or a successor only once its entry is
@@ -38,7 +39,10 @@ use super::buffer::{MARK_PAYLOAD, Position};
 use super::compact::Layout;
 use super::compact::format::{COMPACT_BYTES, PREFIX_BYTES, StoredHeader};
 use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_by_id, segment_key};
-use super::format::{Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes};
+use super::end_marker::ends_early;
+use super::format::{
+    FRAME_BYTES, Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes,
+};
 use super::index::{Noted, SegmentIndex};
 use super::knobs;
 use super::names::{Listing, segment_name, spare_name};
@@ -50,7 +54,7 @@ use super::segment::{
 };
 use super::types::{Frame, LogOptions, Lsn, RecoveryReport};
 use crate::base::checksum::{Crc64, crc32c};
-use crate::base::{Error, ErrorKind, Result};
+use crate::base::{Error, ErrorKind, Result, logging};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::planted;
 use std::path::Path;
@@ -130,8 +134,7 @@ pub(super) fn recover<E: Env>(
     replay: Replay<'_>,
 ) -> Result<Recovered<E>> {
     let disk = env.disk();
-    disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-    let listing = Listing::classify(disk.list(dir).map_err(|error| Error::io("list", dir, error))?);
+    let listing = list_existing_or_new(env, dir, options)?;
     if listing.segments.is_empty()
         && let Some(parent) = dir.parent()
     {
@@ -139,7 +142,9 @@ pub(super) fn recover<E: Env>(
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }
 
-    let recovery = Recovery { env, dir, options, layout };
+    let known_end = listing.known_end().lsn.max(options.durable_end.unwrap_or_default().0);
+    planted!(env, "aof_end_marker_ignored" => let known_end = 0);
+    let recovery = Recovery { env, dir, options, layout, known_end };
     let (mut chain, stale) = recovery.read_headers(&listing)?;
     recovery.check_chain(&chain)?;
     let (mut segments, mut dropped) = recovery.segments(&listing, &chain)?;
@@ -196,6 +201,8 @@ pub(super) fn recover<E: Env>(
     drop(last);
     segments.spares.extend(dropped);
     segments.remove_stale(&stale)?;
+    segments.remove_end_markers(listing.end_markers.split_last().map_or(&[], |(_, outdated)| outdated))?;
+    segments.advance_end_marker(position.content_end)?;
     segments.drop_spares()?;
     segments.ensure_reserve()?;
     if segments.is_short_of_reserve() {
@@ -206,6 +213,25 @@ pub(super) fn recover<E: Env>(
     report.end = Lsn(position.end);
     report.frames = state.frames;
     Ok(Recovered { segments, active, position, index, report })
+}
+
+/// Lists `dir`, which is created unless the caller knows that the log exists. Fails if the newest segment is missing.
+fn list_existing_or_new<E: Env>(env: &E, dir: &Path, options: &LogOptions) -> Result<Listing> {
+    let disk = env.disk();
+    if options.durable_end.is_none() {
+        disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
+    }
+    let listing = match disk.list(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Listing::default(),
+        listed => Listing::classify(listed.map_err(|error| Error::io("list", dir, error))?),
+    };
+
+    planted!(env, "aof_end_marker_ignored" => return Ok(listing));
+    listing.check_newest(dir)?;
+    if options.durable_end.is_some() && listing.segments.is_empty() {
+        return Err(Error::corruption(dir, 0, "the log is missing"));
+    }
+    Ok(listing)
 }
 
 impl<E: Env> DiscoveredSegment<E> {
@@ -251,6 +277,8 @@ struct Recovery<'a, E: Env> {
     dir: &'a Path,
     options: &'a LogOptions,
     layout: Layout,
+    /// The position up to which the log is known to have been durable.
+    known_end: u64,
 }
 
 impl<E: Env> Recovery<'_, E> {
@@ -333,6 +361,7 @@ impl<E: Env> Recovery<'_, E> {
             making_spare: false,
             active: None,
             active_bytes: 0,
+            end_marker: listing.end_markers.last().copied(),
             is_unsynced: false,
             readers: Default::default(),
         };
@@ -460,11 +489,31 @@ impl<E: Env> Recovery<'_, E> {
             return Err(last.corruption_at(end, what));
         }
 
-        report.torn_bytes = trailing.end - end;
-        if report.torn_bytes > 0 {
-            self.env.reached("aof.torn_tail");
+        if end < self.known_end {
+            return Err(last.corruption_at(end, ends_early(end, self.known_end)));
         }
+
+        report.torn_bytes = trailing.end - end;
+        self.report_tail(last, end, state, report.torn_bytes);
         Ok(end)
+    }
+
+    /// Warns if frames after `end` are discarded, or if the file may have been cut short there.
+    fn report_tail(&self, last: &DiscoveredSegment<E>, end: u64, state: &ScanState, discarded_bytes: u64) {
+        let file = last.segment.path.display();
+        let offset = last.segment.offset(end);
+        if discarded_bytes > 0 {
+            self.env.reached("aof.torn_tail");
+            logging::warn!(
+                %file,
+                offset,
+                discarded_bytes,
+                "discarding the end of the log after a torn or corrupt record; nothing there is known to have been synced"
+            );
+        } else if state.content_end > state.durable && offset + FRAME_BYTES as u64 > last.file_bytes {
+            // An open log keeps space after its last frame, and a closed one ends with a MARK.
+            logging::warn!(%file, offset, "the log was not closed and its file ends abruptly, so it may be truncated");
+        }
     }
 
     /// Returns true if `last`, which ends at `end`, should be replaced by a full copy.

@@ -4,7 +4,7 @@
 //! 2. The old segment is synced (rule R4 in `log`), followed by the header of the next one. That file is still a
 //!    *spare*, meaning that it has no segment name yet.
 //! 3. The next segment is renamed into place and becomes active.
-//! 4. The directory is synced (R5).
+//! 4. The directory is synced (R5), and the end marker advances (R12).
 //!
 //! An append that finds the segment full performs only the first step, leaving the rest to the background thread, a
 //! syncing caller or an append that runs out of room. The roll lock is held throughout, but the I/O lock is held only
@@ -164,6 +164,8 @@ impl<E: Env> LogInner<E> {
 
         ended.is_renamed = true;
         segments.sync_name().map_err(|error| self.fail_unless_out_of_fds(error))?;
+        let marked = segments.advance_end_marker(ended.next.header.base_lsn);
+        marked.map_err(|error| self.fail_unless_out_of_fds(error))?;
         segments.shorten_last(&ended.segment);
         Ok(())
     }

@@ -10,6 +10,7 @@
 //! - A segment is skipped if more than one byte of its header is corrupt.
 
 use super::crypt::{KeyRing, segment_key};
+use super::end_marker::ends_early;
 use super::format::{FrameHeader, HEADER_BYTES, SegmentHeader};
 use super::names::{Listing, segment_name};
 use super::read::{LocalFile, ReadAt, read_header};
@@ -46,8 +47,9 @@ pub fn salvage<E: Env>(
     keys: Option<&KeyRing>,
     visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
 ) -> Result<Vec<Gap>> {
-    let mut salvage = Salvage { env, dir, keys, gaps: Vec::new(), open: None };
-    let headers = salvage.headers()?;
+    let listing = Listing::classify(env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?);
+    let mut salvage = Salvage { env, dir, keys, gaps: Vec::new(), open: None, end: Lsn(0) };
+    let headers = salvage.headers(&listing)?;
     for (at, header) in headers.iter().enumerate() {
         let limit = headers.get(at + 1).map(|next| next.base_lsn);
         salvage.segment(header, limit, visit)?;
@@ -56,6 +58,17 @@ pub fn salvage<E: Env>(
     // A gap in the last segment without a later good frame is a torn tail.
     if let Some(gap) = salvage.open.take_if(|gap| gap.from.0 < last) {
         salvage.gaps.push(Gap { to: Lsn(last), ..gap });
+    }
+
+    let known = listing.known_end();
+    let from = salvage.end.max(Lsn(last));
+    let to = from.max(Lsn(known.lsn));
+    let file = dir.join(segment_name(known.segment));
+    if listing.check_newest(dir).is_err() {
+        salvage.gaps.push(Gap { file, offset: 0, from, to, what: "the segment is missing".to_owned() });
+    } else if from < to {
+        let offset = HEADER_BYTES as u64 + (from.0 - last);
+        salvage.gaps.push(Gap { file, offset, from, to, what: ends_early(from.0, to.0) });
     }
     Ok(salvage.gaps)
 }
@@ -82,14 +95,15 @@ struct Salvage<'a, E: Env> {
     gaps: Vec<Gap>,
     /// The current gap, which stays open until a valid frame is found.
     open: Option<Gap>,
+    /// The end of the last valid frame.
+    end: Lsn,
 }
 
 impl<E: Env> Salvage<'_, E> {
     /// Reads the headers of all segments that belong to the log, oldest first.
-    fn headers(&mut self) -> Result<Vec<SegmentHeader>> {
-        let listed = self.env.disk().list(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+    fn headers(&mut self, listing: &Listing) -> Result<Vec<SegmentHeader>> {
         let mut headers: Vec<SegmentHeader> = Vec::new();
-        for (number, _) in Listing::classify(listed).segments {
+        for &(number, _) in &listing.segments {
             let path = self.dir.join(segment_name(number));
             let header = self.header(&path)?.and_then(|header| {
                 let previous_lsn = headers.last().map_or(0, |last| last.base_lsn);
@@ -170,6 +184,7 @@ impl<E: Env> Salvage<'_, E> {
                 Ok(Step::Frame { lsn, header, payload }) => {
                     let FrameHeader { kind, count, tag, ts, first_id, .. } = header.fields;
                     let end = Lsn(lsn + header.frame_bytes());
+                    self.end = end;
                     self.gaps.extend(self.open.take().map(|gap| Gap { to: Lsn(lsn), ..gap }));
                     if kind.is_callers() {
                         visit(Frame { lsn: Lsn(lsn), end, kind, count, first_id, tag, ts, payload })?;

@@ -19,6 +19,7 @@
 
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;
+use super::end_marker::EndMarker;
 use super::format::{ALIGN, FrameLocation, HEADER_BYTES, SegmentHeader, frame_bytes};
 use super::knobs;
 use super::names::{segment_name, spare_name};
@@ -301,6 +302,8 @@ pub(super) struct Segments<E: Env> {
     pub(super) active: Option<SegmentHeader>,
     /// The active file's length when it became active.
     pub(super) active_bytes: u64,
+    /// The end marker in the directory, if there is one.
+    pub(super) end_marker: Option<EndMarker>,
     /// The directory has unsynced changes, because no file descriptor was available to sync it.
     pub(super) is_unsynced: bool,
     /// Segments that are open for reading, by number.
@@ -529,7 +532,7 @@ impl<E: Env> Segments<E> {
         Ok(path)
     }
 
-    /// Syncs the directory so that a new segment's rename is durable.
+    /// Syncs the directory so that the rename of a new segment or of the end marker is durable.
     pub(super) fn sync_name(&mut self) -> Result<()> {
         planted!(self.env, "aof_no_dir_sync_on_roll" => return Ok(()));
         self.sync_dir()

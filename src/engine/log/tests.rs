@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 
 mod full;
+mod lost_end;
 mod panics;
 mod rolls;
 mod writeback;
@@ -323,7 +324,7 @@ fn r3_a_recovered_tail_is_covered_by_a_mark() {
     log.write_out().unwrap();
     open(&env).unwrap();
     assert!(env.was_reached("aof.tail_copied"));
-    let last = env.files().into_iter().rfind(|file| file.extension().unwrap() == "log").unwrap();
+    let last = env.files().into_iter().rfind(|file| file.extension() == Some("log".as_ref())).unwrap();
     env.damage(&last, |bytes| bytes[HEADER_BYTES + 45] ^= 1);
     assert_eq!(corruption_location(open(&env).map(|_| ()).unwrap_err()).0, last);
 }
@@ -899,7 +900,7 @@ proptest! {
         let (log, ..) = open(&env).unwrap();
         let all: Vec<Vec<u8>> = (1..16).map(record).collect();
         append_synced(&log, &all);
-        let files: Vec<PathBuf> = env.files().into_iter().filter(|file| file.extension().unwrap() == "log").collect();
+        let files: Vec<PathBuf> = env.files().into_iter().filter(|file| file.extension() == Some("log".as_ref())).collect();
         for (file, at, with) in patches {
             env.damage(&files[file % files.len()], |bytes| {
                 for (byte, new) in bytes.iter_mut().skip(at).zip(with) {

@@ -55,6 +55,9 @@ pub struct LogOptions {
     /// Records below this ID are known to have been durable, so a log that ends earlier is corrupt rather than torn.
     /// Defaults to 0.
     pub ids_durable: u64,
+    /// The log is known to exist and to have been durable up to this position, so anything less is corruption. Defaults
+    /// to `None`, which allows creating a log.
+    pub durable_end: Option<Lsn>,
     /// The position where replay begins. Default 0. Closed segments that end at or before it are checked by their
     /// headers only; the last segment is always read.
     pub replay_from: Lsn,
@@ -76,6 +79,7 @@ impl Default for LogOptions {
             joined_bytes: 0,
             ids_contiguous: false,
             ids_durable: 0,
+            durable_end: None,
             replay_from: Lsn(0),
             index: false,
             keys: None,

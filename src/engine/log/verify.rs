@@ -14,6 +14,7 @@
 //! `log`). A torn write may be missing just one byte, which is then either zero or at the end of its frame.
 
 use super::compact::format::StoredHeader;
+use super::end_marker::ends_early;
 use super::format::{ALIGN, FRAME_BYTES, Fault as Bad, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::Footer;
 use super::index::{Noted, SegmentIndex};
@@ -124,6 +125,13 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
         chain.push((file, header));
     }
 
+    // The position says nothing about the segments that remain if the newest is gone.
+    let mut known_end = listing.known_end().lsn;
+    if let Err(error) = listing.check_newest(dir) {
+        report.note(error)?;
+        known_end = 0;
+    }
+
     chain.reverse();
     let mut next_id = None;
     for (at, (file, header)) in chain.iter().enumerate() {
@@ -142,6 +150,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
         let end = if is_gap { SegmentEnd::Unknown } else { next.map_or(SegmentEnd::Last, SegmentEnd::At) };
         let mut check = SegmentVerifier::new(env, file, header, &mut report);
         check.ids_contiguous = ids_contiguous;
+        check.known_end = known_end;
         check.next_id = if ids_contiguous { next_id.or(check.next_id) } else { None };
         check.segment(end)?;
         next_id = if is_gap { None } else { check.next_id };
@@ -273,6 +282,8 @@ struct SegmentVerifier<'a, E: Env> {
     report: &'a mut VerifyReport,
     next_id: Option<u64>,
     ids_contiguous: bool,
+    /// The position up to which the end marker records the log as durable.
+    known_end: u64,
     /// The index that the footer should contain.
     index: SegmentIndex,
     /// Number of faults found before this segment.
@@ -298,6 +309,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         let ambiguous_fault = None;
         SegmentVerifier {
             env,
+            known_end: 0,
             file,
             header,
             report,
@@ -436,6 +448,9 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
                     None => break,
                 },
             }
+        }
+        if matches!(end, SegmentEnd::Last) && lsn < self.known_end && self.is_clean() {
+            self.damage(self.offset(lsn), ends_early(lsn, self.known_end));
         }
         self.report.bytes += self.offset(lsn);
         Ok(())

@@ -1,6 +1,6 @@
 //! Read-only access to a log directory through [`ReadOnlyChain`], with or without a live writer.
 //!
-//! Any number of processes may read. Nothing is locked, created, written or synced, and the writer does not notice.
+//! Any number of processes may read. Nothing is locked, created or written.
 //!
 //! **Visibility.** The writer's in-memory position is unknown, so [`Visibility::Durable`] ends at the highest durable
 //! LSN recorded by frames and segments (rules R2 and R4 in `log`). That covers every durable frame once the writer goes
@@ -18,13 +18,15 @@
 
 use super::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use super::crypt::KeyRing;
+use super::end_marker::{EndMarker, ends_early};
 use super::format::{Fault, SegmentHeader};
 use super::names::{Listing, segment_name};
 use super::read::{LocalFile, ReadAt, SegmentReader, read_header};
 use super::scan::scan_past_bad_frame;
 use super::types::Lsn;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, Mutex};
+use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +51,7 @@ struct ChainSnapshot<E: Env> {
     /// Oldest first.
     headers: Vec<SegmentHeader>,
     tail: Option<Tail<E>>,
+    end_marker: EndMarker,
 }
 
 /// How far the last segment has been read.
@@ -129,7 +132,8 @@ impl<E: Env> ReadOnlyChain<E> {
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header or a missing segment, or an I/O error.
     pub fn open(env: E, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain<E>> {
-        let seen = Mutex::<E, _>::new(ChainSnapshot { headers: Vec::new(), tail: None });
+        let seen =
+            Mutex::<E, _>::new(ChainSnapshot { headers: Vec::new(), tail: None, end_marker: EndMarker::default() });
         let chain = ReadOnlyChain { dir: env.disk().absolute(dir), env, keys, seen };
         chain.refresh()?;
         Ok(chain)
@@ -167,10 +171,42 @@ impl<E: Env> ReadOnlyChain<E> {
         }))
     }
 
+    /// Makes the frames before `end` durable on the writer's behalf, unless the log records that they are.
+    ///
+    /// # Errors
+    /// The sync failed. Linux reports that to the writer too.
+    pub(crate) fn sync_to(&self, end: Lsn) -> Result<()> {
+        let durable = self.seen_to(Visibility::Durable);
+        let seen = self.seen.lock();
+        let marker = seen.end_marker;
+        let last = seen.headers.last().map_or(0, |last| last.segment_no);
+        drop(seen);
+        if end <= durable.max(Lsn(marker.lsn)) {
+            return Ok(());
+        }
+
+        let disk = self.env.disk();
+        let path = self.dir.join(segment_name(last));
+        let mut synced = disk.open(&path, OpenMode::Read).and_then(|file| file.sync(SyncKind::Data));
+        if marker.segment < last {
+            synced = synced.and_then(|()| disk.sync_dir(&self.dir));
+        }
+
+        use io::ErrorKind::{InvalidInput, NotFound, PermissionDenied, ReadOnlyFilesystem};
+        match synced {
+            // The writer syncs a segment before it drops it, and read-only media have nothing to sync.
+            Err(error) if matches!(error.kind(), NotFound | InvalidInput | PermissionDenied | ReadOnlyFilesystem) => {
+                Ok(())
+            }
+            synced => synced.map_err(|error| Error::io("sync", &path, error)),
+        }
+    }
+
     /// Checks that the log really ends where the last listing stopped reading.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) if a later frame records that position as durable (rule R2).
+    /// [`Corruption`](crate::ErrorKind::Corruption) if a later frame (rule R2) or the end marker (R12) records that
+    /// position as durable.
     pub(crate) fn check_tail(&self) -> Result<()> {
         self.find_corrupt_tail()?.map_or(Ok(()), |(error, _)| Err(error))
     }
@@ -192,6 +228,11 @@ impl<E: Env> ReadOnlyChain<E> {
         let tail = self.seen.lock().tail.as_ref().map(|tail| (Arc::clone(&tail.reader), tail.end, tail.fault));
         let Some((reader, end, fault)) = tail else { return Ok(None) };
         let offset = reader.offset(Lsn(end));
+        let known_end = self.seen.lock().end_marker.lsn;
+        if end < known_end && self.is_current(&reader)? {
+            return Ok(Some((Error::corruption(reader.name(), offset, ends_early(end, known_end)), known_end)));
+        }
+
         let limit = if fault == Fault::Blank { reader.bytes().min(offset + BLANK_SCAN_BYTES) } else { reader.bytes() };
         let trailing = scan_past_bad_frame(&self.env, Arc::clone(&reader), reader.header(), limit, end)?;
         if trailing.durable <= end {
@@ -216,8 +257,9 @@ impl<E: Env> ReadOnlyChain<E> {
         let mut attempt = 0;
         loop {
             let mut seen = self.seen.lock();
-            let refreshed = self.headers(&seen.headers).and_then(|headers| {
-                seen.headers = headers;
+            let refreshed = self.list().and_then(|listing| {
+                seen.headers = self.headers(&listing, &seen.headers)?;
+                seen.end_marker = listing.known_end();
                 seen.advance_tail(self)
             });
             drop(seen);
@@ -242,12 +284,16 @@ impl<E: Env> ReadOnlyChain<E> {
         exists(seen.headers.first()) && exists(seen.headers.last()) && seen.advance_tail(self).is_ok()
     }
 
-    /// Lists the segments and returns their headers, reusing those in `known` that cannot have changed.
-    fn headers(&self, known: &[SegmentHeader]) -> Result<Vec<SegmentHeader>> {
+    fn list(&self) -> Result<Listing> {
         let listed = self.env.disk().list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
-        let numbers: Vec<u64> = Listing::classify(listed).segments.iter().map(|(number, _)| *number).collect();
+        Ok(Listing::classify(listed))
+    }
+
+    /// Returns the headers of the listed segments, reusing those in `known` that cannot have changed.
+    fn headers(&self, listing: &Listing, known: &[SegmentHeader]) -> Result<Vec<SegmentHeader>> {
+        listing.check_newest(&self.dir)?;
         let mut headers: Vec<SegmentHeader> = Vec::new();
-        for number in numbers.iter().rev() {
+        for (number, _) in listing.segments.iter().rev() {
             let last = headers.first();
             if last.is_some_and(|last| *number < last.first_no) {
                 break;
@@ -318,8 +364,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
             Ok(_) => Err(not_found_error()),
             // The segment may have been dropped and its file recycled.
             Err(error) if *error.kind() == ErrorKind::NotFound || error.is_corruption() => {
-                let listed = self.env.disk().list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
-                let exists = Listing::classify(listed).segments.iter().any(|(number, _)| *number == meta.number);
+                let exists = self.list()?.segments.iter().any(|(number, _)| *number == meta.number);
                 Err(if exists { error } else { not_found_error() })
             }
             Err(error) => Err(error),

@@ -14,7 +14,7 @@
 //! | `core` | shared state, commit, flush, compaction, recovery, scrub |
 //! | `handles` | [`Engine`], keyspaces, snapshots, transactions, operations on the directory |
 //!
-//! **Invariants:** six rules protect the data.
+//! **Invariants:** seven rules protect the data.
 //!
 //! 1. A failed write or sync of the log or MANIFEST poisons the engine (`state`).
 //! 2. An engine writes a new MANIFEST before it deletes any file or logs any commit (`recovery`).
@@ -22,9 +22,10 @@
 //! 4. WAL writes follow the ordering rules documented in `log`.
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
 //! 6. A reader never sees half a batch (`commit`, `pipeline`).
+//! 7. A reader never sees a commit before the sync that its writer asked for (`pending_syncs`).
 //!
 //! **Tripped by** `aof_ignore_sync_error`, `orphans_deleted_before_manifest_switch`, `file_number_reused`,
-//! `wal_deleted_before_flush_installed` and `visible_before_batch_complete`.
+//! `wal_deleted_before_flush_installed`, `visible_before_batch_complete` and `read_before_sync`.
 
 mod config;
 mod core;
@@ -53,6 +54,7 @@ pub use self::config::options::{
 };
 pub use self::config::prefix_filter::PrefixFilter;
 pub use self::core::integrity::IntegrityReport;
+pub use self::core::recovery_report::RecoveryReport;
 pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
 pub(crate) use self::core::watch::{CapturedOperation, Delivery, Subscription};

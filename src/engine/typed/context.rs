@@ -168,7 +168,7 @@ fn record_parts<E: Env>(guard: &ShapeGuard, parts: &ShapeGraph, map: &Keyspace<E
     }
     let recorded = read_shape(guard, map)?;
 
-    guard.record(parts, &recorded, &|| scan(map.iter()), &Vec::from_iter(guards(handles)), &|graph| {
+    guard.record(parts, &recorded, &|| scan(map.iter_with_unsynced()), &Vec::from_iter(guards(handles)), &|graph| {
         planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
         save_shape(guard, map, graph)
     })
@@ -180,7 +180,7 @@ pub(super) fn record_pending<E: Env>(map: &Keyspace<E>, handles: &MapHandles) {
     for guard in guards(handles).filter(|guard| guard.take_pending()) {
         // An unchecked write may wait for the map's lock while it holds one that `Deserialize` needs.
         let sample_rows = if guard.is_unchecked() { 0 } else { sample_rows(map) };
-        let rows = || scan(map.iter());
+        let rows = || scan(map.iter_with_unsynced());
         let all = Vec::from_iter(guards(handles));
         let opened = read_shape(&guard, map).and_then(|recorded| guard.open(recorded, &rows, &all, sample_rows, true));
         // A type that is refused here fails at each row that it would misread.

@@ -254,7 +254,9 @@ impl<'a, E: Env> LockedMap<'a, E> {
                 self.types.name
             )));
         }
-        self.fence.get_or_insert_with(|| self.rows.fence());
+        if self.fence.is_none() {
+            self.fence = Some(self.rows.fence()?);
+        }
         Ok(())
     }
 
@@ -278,7 +280,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
             // The rows belong to the type that has opened the map first.
             guard.postpone(recorded)
         } else {
-            open_guard(&guard, self.rows, &|| scan(self.rows.iter()), &self.handles, may_decode)?
+            open_guard(&guard, self.rows, &|| scan(self.rows.iter_with_unsynced()), &self.handles, may_decode)?
         };
         if let Some(graph) = &changed {
             for other in guards(&self.handles) {

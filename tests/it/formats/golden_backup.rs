@@ -65,6 +65,7 @@ fn manifest() -> Manifest {
             next_file: Some(13),
             last_seq: Some(SeqNum(0x1233)),
             wal_lsn: Some(Lsn(0)),
+            wal_end: None,
             next_keyspace: Some(301),
             settled: None,
             trees: vec![default, events],

@@ -74,6 +74,7 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
         ("next file", edit.next_file),
         ("last sequence number", edit.last_seq.map(|seq| seq.0)),
         ("log from", edit.wal_lsn.map(|lsn| lsn.0)),
+        ("log durable to", edit.wal_end.map(|lsn| lsn.0)),
         ("next keyspace", edit.next_keyspace.map(u64::from)),
         ("clock", edit.clock),
         ("ingests settled up to", edit.settled.map(|seq| seq.0)),

@@ -42,6 +42,8 @@ crate::declare_knobs! {
     /// The WAL is not worth the syncs to trim unless it exceeds this size or an eighth of a segment, whichever is
     /// smaller.
     TRIM_BYTES_MIN: u64 = "lsm.trim_bytes", 256 << 10, min 1;
+    /// A close flushes the memtables if the next open would replay this many bytes, which takes about 2 ms.
+    CLOSE_FLUSH_BYTES: u64 = "lsm.close_flush_bytes", 128 << 10, min 1;
     /// Fixed cost of a flush, in bytes. It accounts for syncing the table and MANIFEST, and for one more table to
     /// compact.
     FLUSH_COST_BYTES: u64 = "lsm.flush_cost", 1 << 20, min 1;

@@ -5,7 +5,8 @@
 //! One writer at a time is the leader. It takes the batches queued behind its own, assigns sequence numbers, and
 //! appends one WAL record for all of them. It then inserts them into the memtable, publishes the last sequence number,
 //! hands leadership to the next writer in the queue, and wakes its group. Writers that asked for durability then wait
-//! for the WAL sync without holding any lock, so that one sync serves them all.
+//! for the WAL sync without holding any lock, so that one sync serves them all. Readers see their group
+//! only [after that sync](super::pending_syncs).
 //!
 //! Under contention, the leader hands off leadership before inserting, and its group goes through the
 //! [`pipeline`](super::pipeline).
@@ -54,6 +55,7 @@ use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::data::memtable::{DeleteRun, SortedBatch};
 use crate::lsm::metrics::timings::Timed;
+use crate::planted;
 use leader::LoggedGroup;
 use queue::WriterTurn;
 use std::ops::Deref;
@@ -101,7 +103,7 @@ pub(in crate::lsm) struct PendingCommit<E: Env> {
     pub(in crate::lsm) check: Option<Box<Validation<E>>>,
 }
 
-/// A commit that is visible to readers but may not be durable yet.
+/// A commit that is visible to transactions but may not be durable yet.
 pub(crate) struct VisibleCommit {
     info: CommitInfo,
     durability: Durability,
@@ -115,7 +117,7 @@ impl<E: Env> Core<E> {
         if commit.batch.is_empty() {
             commit.batch.check(&self.identity)?;
             self.persist(commit.durability)?;
-            return Ok(CommitInfo { seq: self.visible(), lsn: self.log.end() });
+            return Ok(CommitInfo { seq: self.readable(), lsn: self.log.end() });
         }
 
         let visible = self.begin_commit(commit, None)?;
@@ -304,16 +306,18 @@ impl<E: Env> Core<E> {
         inserted.map(|()| CommitInfo { seq, lsn })
     }
 
-    /// Waits for the WAL sync if `durability` requires it. The group commit has already satisfied the weaker modes.
+    /// Waits for the WAL sync if `durability` or an earlier commit requires it. The group commit has already satisfied
+    /// the weaker modes.
     pub(in crate::lsm) fn make_durable(&self, info: CommitInfo, durability: Durability) -> Result<()> {
         if durability != Durability::Sync {
-            return Ok(());
+            planted!(self.env, "commit_returns_before_readable" => return Ok(()));
+            return self.await_readable(info.seq);
         }
         self.env.reached("lsm.commit_sync");
         self.sync_commits(info.lsn)
     }
 
-    /// Syncs the WAL up to `lsn`, and releases the changes before it to their watchers.
+    /// Syncs the WAL up to `lsn`, and releases the commits before it to readers and watchers.
     pub(in crate::lsm) fn sync_commits(&self, lsn: Lsn) -> Result<()> {
         let synced = self.check_log_result(self.log.sync_to(lsn));
         self.release_changes();

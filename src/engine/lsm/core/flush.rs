@@ -133,7 +133,8 @@ impl<E: Env> FlushJob<'_, E> {
             core.check_log_result(core.log.sync_to(end.lsn))?;
             core.check_log_result(core.log.truncate_before(end.lsn))?;
         });
-        core.check_log_result(core.log.sync_to(end.lsn))?;
+        core.sync_commits(end.lsn)?;
+        assert!(end.seq <= core.readable(), "only readable commits are flushed");
         if full.len() > 1 {
             core.env.reached("lsm.flush_together");
         }

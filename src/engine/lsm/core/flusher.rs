@@ -104,6 +104,7 @@ impl<'a, E: Env> Flusher<'a, E> {
             let was_woken = idle_rounds >= idle_rounds_max && !core.is_dormant.load(Ordering::Relaxed);
             let has_work = core.space.is_full()
                 || core.watches.needs_release()
+                || !core.pending_syncs.is_empty()
                 || !state.obsolete.is_empty()
                 || !state.obsolete_values.is_empty();
             let visible = core.visible();
@@ -150,7 +151,9 @@ impl<'a, E: Env> Flusher<'a, E> {
         });
 
         core.write_deferred_marker();
-        core.sync_for_watchers();
+        // Repeat a sync that its writer gave up because the disk was full. A failure either poisons the engine or is
+        // retried in the next round.
+        let _ = core.await_readable(core.visible());
         // Ignore the result, because a failure poisons the WAL and the next write reports it.
         let _ = core.check_log_result(core.log.mark());
 

@@ -3,7 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `state`, `tree_index`, `recovery` | shared state, and its recovery on open |
-//! | `commit`, `pipeline` | how batches become visible and durable |
+//! | `recovery_report`, `closing` | what an open found; what a close does for the next one |
+//! | `commit`, `pipeline`, `pending_syncs` | how batches become visible, durable and readable |
 //! | `isolation`, `snapshots`, `pending_merges` | the state of open transactions, snapshots and merges |
 //! | `watch` | delivering commits to watchers |
 //! | `background`, `flusher`, `log_thread` | background threads |
@@ -20,6 +21,7 @@
 //! | `stats` | statistics |
 
 pub(super) mod background;
+mod closing;
 pub(super) mod commit;
 mod compact_wal;
 pub(super) mod compaction;
@@ -38,8 +40,10 @@ pub(super) mod log_thread;
 pub(super) mod memory;
 pub(super) mod overdraft;
 mod pending_merges;
+mod pending_syncs;
 pub(super) mod pipeline;
 pub(super) mod recovery;
+pub(super) mod recovery_report;
 pub(super) mod scrub;
 pub(super) mod snapshots;
 mod stall;

@@ -8,7 +8,8 @@
 //!    levels), lock and list that too.
 //! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a
 //!    keyspace's tables already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as
-//!    the tables of each keyspace. It must not continue after an ingest that the MANIFEST does not record.
+//!    the tables of each keyspace, and as it did at the last open or clean close. It must not continue after an ingest
+//!    that the MANIFEST does not record.
 //! 4. Write a new MANIFEST with the same content, durably, and switch `CURRENT` to it.
 //! 5. Remove files that the MANIFEST does not list. A crash at any point leaves either the old or the new MANIFEST in
 //!    effect, and the two are equivalent.
@@ -26,7 +27,9 @@ use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
 use super::pending_merges::PendingMerges;
+use super::pending_syncs::PendingSyncs;
 use super::pipeline::Pipeline;
+use super::recovery_report::RecoveryReport;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
 use super::state::{Core, State, whole};
@@ -39,7 +42,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex, hold_and_lock, memory_limit};
 use crate::log::compact::Layout;
 use crate::log::knobs as log_knobs;
-use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
+use crate::log::{Frame, Log, LogOptions, Lsn};
 use crate::lsm::config::events::Events;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Options;
@@ -52,6 +55,7 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{Clock, Reading};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::cold::{self, Pair};
+use crate::lsm::files::corruption::WAY_OUT;
 use crate::lsm::files::file_names::{
     COLD, COLD_TEMPORARY, FileType, INCOMPLETE, REPAIRING, WAL_DIR, table_path, value_path,
 };
@@ -104,7 +108,8 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let live: SortedSet<_> = durable.trees.values().concat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
     let layout = if durable.has_compact_wal && gate.allows_compact_wal() { Layout::Compact } else { Layout::Full };
-    let (log, mut replayed) = replay_log(&env, dir, &within_budget, layout, &durable)?;
+    let (log, mut replayed, recovery) = replay_log(&env, dir, &within_budget, layout, &durable)
+        .map_err(|error| if error.lacks_way_out() { error.with_way_out(WAY_OUT, false) } else { error })?;
     gate.set_marks_compact_wal(log.has_compact_segments());
     let trees = replayed.join(&env, durable.trees, versions, &within_budget);
     if !options.wal && trees.len() > 1 {
@@ -118,6 +123,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         next_file: Some(manifest_no + 1),
         last_seq: Some(durable.position.seq),
         wal_lsn: Some(durable.position.lsn),
+        wal_end: Some(log.durable_content_end()),
         next_keyspace: Some(durable.next_keyspace),
         clock: time,
         wall,
@@ -156,8 +162,22 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let had_records = replayed.last_seq > durable.position.seq;
     let log_end = if had_records { log.position().0 } else { durable.position.lsn };
     let unlogged = (!options.wal).then_some(log_end);
-    let parts =
-        Parts { env, dir, options, dir_locks, cache, trees, clock, log, unlogged, manifest, space, events, gate };
+    let parts = Parts {
+        env,
+        dir,
+        options,
+        dir_locks,
+        cache,
+        trees,
+        clock,
+        log,
+        unlogged,
+        manifest,
+        space,
+        events,
+        gate,
+        recovery,
+    };
     Ok(parts.into_core(durable.next_keyspace, last_seq, manifest_no + 1))
 }
 
@@ -180,6 +200,8 @@ pub(in crate::lsm) struct ManifestContents {
     /// The outcome of every ingest up to this sequence number is known. `None` for older MANIFEST formats.
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
+    /// The WAL exists, and was durable up to this position. `None` if no release since 0.6.0 has recorded that.
+    pub(in crate::lsm) wal_end: Option<Lsn>,
     /// The format marker, which names the minimum release for the data apart from the WAL.
     pub(in crate::lsm) marker: Option<Mark>,
     /// Whether the stored marker also allows compact frames in the WAL.
@@ -199,11 +221,17 @@ impl ManifestContents {
             clock: Reading::of(scalars.clock, scalars.wall),
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
+            wal_end: scalars.wal_end,
             has_compact_wal: marker != scalars.mark,
             marker,
             file: None,
             trees,
         })
+    }
+
+    /// Returns the position that the WAL must reach, or `None` if there may be no WAL yet, as in a new checkpoint.
+    pub(in crate::lsm) fn required_wal_end(&self) -> Option<Lsn> {
+        self.wal_end.max(Some(self.position.lsn).filter(|lsn| *lsn > Lsn(0)))
     }
 
     /// Returns the number of tables in the cold directory.
@@ -365,6 +393,7 @@ impl<'a> Found<'a> {
             clock: None,
             settled: None,
             position,
+            wal_end: None,
             marker: None,
             has_compact_wal: false,
             file: None,
@@ -502,6 +531,8 @@ pub(in crate::lsm) struct Replayed {
     pub(in crate::lsm) last_seq: SeqNum,
     /// Frames before this position were already applied, or are in tables.
     from: Lsn,
+    /// The end of the last frame that was applied.
+    pub(in crate::lsm) end: Lsn,
     /// The sequence number of the last ingest seen in the WAL.
     pub(in crate::lsm) ingested: Option<SeqNum>,
     /// The last sequence number before that ingest.
@@ -542,7 +573,7 @@ fn replay_log<E: Env>(
     options: &Options,
     layout: Layout,
     durable: &ManifestContents,
-) -> Result<(Log<E>, Replayed)> {
+) -> Result<(Log<E>, Replayed, RecoveryReport)> {
     let wal_dir = dir.join(WAL_DIR);
     let segment_bytes = options.wal_segment_bytes;
     let keys = options.encryption.clone();
@@ -557,31 +588,31 @@ fn replay_log<E: Env>(
         joined_bytes: log_knobs::JOINED_BYTES.get(env),
         keys,
         buffer_bytes,
+        durable_end: durable.required_wal_end(),
+        replay_from: durable.position.lsn,
         ..LogOptions::default()
     };
 
     let mut replayed = Replayed::new(env, durable);
     let mut replay = |frame: Frame<'_>| replayed.apply(env, frame, options, &wal_dir);
     let (log, report) = Log::open_with_layout(env.clone(), &wal_dir, log_options, layout, &mut replay)?;
-    check_range(&wal_dir, &report, durable.position.lsn)?;
+    let from = durable.position.lsn;
+    if report.first_lsn > from {
+        let reason = format_args!("the log begins at {}, but the manifest needs it from {from}", report.first_lsn);
+        return Err(Error::corruption(&wal_dir, from.0, reason));
+    }
     replayed.check_complete(&wal_dir, report.end)?;
     if replayed.last_seq > durable.position.seq {
         env.reached("lsm.wal_replayed");
     }
-    Ok((log, replayed))
-}
 
-/// Checks that the WAL covers the replay position `wal_lsn`.
-fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<()> {
-    if report.first_lsn > wal_lsn {
-        let reason = format_args!("the log begins at {}, but the manifest needs it from {wal_lsn}", report.first_lsn);
-        return Err(Error::corruption(wal_dir, wal_lsn.0, reason));
-    }
-    if report.end < wal_lsn {
-        let reason = format_args!("the log ends at {}, but the manifest needs it from {wal_lsn}", report.end);
-        return Err(Error::corruption(wal_dir, report.end.0, reason));
-    }
-    Ok(())
+    let recovery = RecoveryReport {
+        replayed_operations: replayed.last_seq.0 - durable.position.seq.0,
+        replayed_bytes: replayed.end.0 - from.0,
+        discarded_bytes: report.torn_bytes,
+    };
+    recovery.log(dir);
+    Ok((log, replayed, recovery))
 }
 
 impl Replayed {
@@ -604,6 +635,7 @@ impl Replayed {
             clock: durable.clock,
             last_seq: durable.position.seq,
             from: durable.position.lsn,
+            end: durable.position.lsn,
             ingested: None,
             before_ingest: SeqNum(0),
             settled: durable.settled,
@@ -626,6 +658,7 @@ impl Replayed {
         if frame.end <= self.from {
             return Ok(());
         }
+        self.end = frame.end;
         self.unchecked_bytes += frame.payload.len();
         if options.memory_bytes.is_some() && knobs::REPLAY_CHECK_BYTES.is_reached(env, self.unchecked_bytes) {
             self.unchecked_bytes = 0;
@@ -795,6 +828,7 @@ struct Parts<'a, E: Env> {
     space: SpaceMonitor<E>,
     events: Events<E>,
     gate: Gate,
+    recovery: RecoveryReport,
 }
 
 impl<E: Env> Parts<'_, E> {
@@ -852,6 +886,8 @@ impl<E: Env> Parts<'_, E> {
             watches: Arc::default(),
             checking: AtomicU64::new(0),
             visible: AtomicU64::new(last_seq.0),
+            pending_syncs: PendingSyncs::default(),
+            recovery: self.recovery,
             clock: self.clock,
             next_file: AtomicU64::new(next_file),
             space: self.space,

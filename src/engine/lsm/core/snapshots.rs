@@ -3,7 +3,7 @@
 //! For each sequence number in use, the registry has a counter that its snapshots share. Dropping a snapshot
 //! only decrements the counter, so it never blocks. The next reader of the registry removes unused entries.
 //!
-//! - A registered sequence number was visible at its registration, and the registry is read under the same lock. So
+//! - A new snapshot sees every commit in the tables, and the registry is read under the lock that registers it. So
 //!   entries dropped by a compaction are invisible to the snapshots it knew, and to all later ones.
 //! - A snapshot returns the same value for a key for as long as it lives. A compaction filter removes or changes only
 //!   entries that no snapshot saw when the compaction began. A snapshot taken during the compaction keeps the memtables
@@ -98,8 +98,8 @@ impl<E: Env> SnapshotRegistry<E> {
         (at, Arc::clone(held))
     }
 
-    /// Returns the read points in use, oldest first, with the earliest time for each sequence number. The last one
-    /// comes from `now` and is a lower bound for all future readers.
+    /// Returns the read points in use, oldest first, each with the earliest time of any reader at or after it. The
+    /// last one comes from `now` and stands for all future readers, which see every commit in the tables.
     pub(in crate::lsm) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
         let mut state = self.0.lock();
         state.held.retain(|_, held| held.is_held());
@@ -111,14 +111,19 @@ impl<E: Env> SnapshotRegistry<E> {
         if readers.last().is_none_or(|last| last.seq != now.seq) {
             readers.push(now);
         }
+
+        // A transaction can be ahead of a snapshot that is taken later, so time does not always rise with the order.
+        let mut time = u64::MAX;
+        for reader in readers.iter_mut().rev() {
+            time = time.min(reader.time);
+            reader.time = time;
+        }
         readers
     }
 
     /// Returns a lower bound on the read points of all current and future readers.
     pub(in crate::lsm) fn oldest(&self, now: impl FnOnce() -> ReadPoint) -> ReadPoint {
-        let readers = self.readers(now);
-        let time = readers.iter().map(|at| at.time).min().expect("the list includes future readers");
-        ReadPoint { seq: readers[0].seq, time }
+        self.readers(now)[0]
     }
 
     /// Returns the newest sequence number in use, or 0 if there is none.

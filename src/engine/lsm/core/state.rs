@@ -18,7 +18,9 @@ use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
 use super::pending_merges::PendingMerges;
+use super::pending_syncs::PendingSyncs;
 use super::pipeline::Pipeline;
+use super::recovery_report::RecoveryReport;
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
@@ -80,8 +82,10 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) watches: Arc<Watches>,
     /// Number of transactions between the start of their validation and their commit.
     pub(in crate::lsm) checking: AtomicU64,
-    /// The newest sequence number visible to readers. Advances only once a whole group is in the memtables.
+    /// The newest sequence number visible to transactions. Advances only once a whole group is in the memtables.
     pub(in crate::lsm) visible: AtomicU64,
+    pub(in crate::lsm) pending_syncs: PendingSyncs,
+    pub(in crate::lsm) recovery: RecoveryReport,
     pub(in crate::lsm) clock: Clock,
     pub(in crate::lsm) next_file: AtomicU64,
     pub(super) stall: WriteStall,
@@ -221,26 +225,25 @@ impl<E: Env> Change<E> {
 }
 
 impl<E: Env> Core<E> {
-    /// Returns the newest sequence number that readers see.
+    /// Returns the newest sequence number in the memtables, which may not be [readable](Self::readable) yet.
     pub(in crate::lsm) fn visible(&self) -> SeqNum {
         SeqNum(self.visible.load(Ordering::Acquire))
     }
 
-    /// Returns the read point for a reader that starts now.
-    pub(in crate::lsm) fn at(&self) -> ReadPoint {
-        let seq = self.visible();
+    /// Returns the read point for a reader that starts now, at `seq`.
+    pub(in crate::lsm) fn at(&self, seq: SeqNum) -> ReadPoint {
         ReadPoint { seq, time: self.clock.now(&self.env) }
     }
 
     /// Returns the read points that a flush or compaction must preserve for current and future readers, oldest first.
     pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
-        let readers = self.snapshots.readers(|| self.at());
+        let readers = self.snapshots.readers(|| self.at(self.visible()));
         readers.into_iter().map(self.for_expiry()).collect()
     }
 
     /// Returns a lower bound on all the [`readers`](Self::readers).
     pub(in crate::lsm) fn oldest_reader(&self) -> ReadPoint {
-        let oldest = self.snapshots.oldest(|| self.at());
+        let oldest = self.snapshots.oldest(|| self.at(self.visible()));
         self.for_expiry()(oldest)
     }
 
@@ -723,6 +726,7 @@ impl<E: Env> Core<E> {
     ) -> Result<()> {
         let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
         let edit = {
+            let wal_end = Some(self.log.durable_content_end());
             let state = self.state.lock();
             let (last_seq, wal_lsn) = manifest.position();
             let (clock, wall) = self.clock.to_record(&self.env);
@@ -730,6 +734,7 @@ impl<E: Env> Core<E> {
                 next_file: Some(self.next_file.load(Ordering::Relaxed)),
                 last_seq: Some(last_seq),
                 wal_lsn: Some(wal_lsn),
+                wal_end,
                 next_keyspace: Some(state.next_keyspace),
                 clock,
                 wall,

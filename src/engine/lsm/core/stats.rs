@@ -424,7 +424,7 @@ impl<E: Env> Core<E> {
             keys: KeyStatistics::count(table_keys, self.log.segments().iter().map(|segment| segment.key_id)),
             levels: self.level_statistics(&trees),
             keyspaces: trees.len() as u64 - 1,
-            visible_seq: self.visible(),
+            visible_seq: self.readable(),
             memtable_bytes: trees.iter().map(|tree| tree.memtable.bytes() as u64).sum(),
             immutable_memtables: full().count() as u64,
             immutable_memtable_bytes: full().map(|full| full.memtable.bytes() as u64).sum(),

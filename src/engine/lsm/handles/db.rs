@@ -18,6 +18,7 @@ use crate::lsm::core::commit::{Batch, PendingCommit, VisibleCommit};
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::core::integrity::{IntegrityCheck, IntegrityReport};
 use crate::lsm::core::recovery;
+use crate::lsm::core::recovery_report::RecoveryReport;
 use crate::lsm::core::state::Core;
 use crate::lsm::core::stats::Statistics;
 use crate::lsm::data::batch::WriteBatch;
@@ -464,7 +465,7 @@ impl<E: Env> Engine<E> {
 
     /// Takes a consistent point-in-time snapshot, which keeps the engine open.
     pub fn snapshot(&self) -> Snapshot<E> {
-        Snapshot::new(self.here().clone())
+        Snapshot::new(self.here().clone(), Core::readable)
     }
 
     /// Flushes all memtables to tables and waits for completion.
@@ -548,9 +549,14 @@ impl<E: Env> Engine<E> {
         self.core().statistics()
     }
 
+    /// Returns what opening the database replayed from its WAL, and what it discarded.
+    pub fn recovery_report(&self) -> RecoveryReport {
+        self.core().recovery
+    }
+
     /// Returns the newest sequence number that readers see.
     pub fn visible_seq(&self) -> SeqNum {
-        self.core().visible()
+        self.core().readable()
     }
 
     #[doc(hidden)]
@@ -577,6 +583,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Makes everything durable, stops the background threads and releases the directory, for all clones.
+    ///
+    /// Unless the WAL is short, the memtables are flushed, so that the next open is quick.
     ///
     /// Dropping the last clone does the same, but cannot report a failure. Closing again does nothing.
     ///
@@ -621,7 +629,7 @@ impl<E: Env> Engine<E> {
 
 /// Two-phase writes, which let one thread apply many batches and then wait for a single sync.
 impl<E: Env> Engine<E> {
-    /// Makes `batch` visible to readers.
+    /// Commits `batch` without waiting for the sync.
     #[inline(never)]
     pub(crate) fn begin_write(&self, batch: WriteBatch, options: WriteOptions) -> Result<VisibleCommit> {
         let core = self.core();

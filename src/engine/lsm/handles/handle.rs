@@ -12,7 +12,6 @@ use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::Options;
 use crate::lsm::core::state::Core;
-use crate::lsm::data::manifest::format::VersionEdit;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -70,9 +69,13 @@ impl<E: Env> EngineHandle<E> {
         core.check_process()?;
         core.check_caller()?;
 
-        // With the WAL disabled, unflushed data would be lost.
-        let needs_flush = !core.options.wal && !core.closing.load(Ordering::Acquire);
-        let flushed = if needs_flush { core.flush_and_wait(None) } else { Ok(()) };
+        let mut flushed = Ok(());
+        if core.options.wal {
+            core.shorten_replay();
+        } else if !core.closing.load(Ordering::Acquire) {
+            // Unflushed data would be lost.
+            flushed = core.flush_and_wait(None);
+        }
         if core.closing.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
@@ -80,15 +83,15 @@ impl<E: Env> EngineHandle<E> {
         self.join_workers();
         core.purge_obsolete();
         core.chunks.release();
-        let clock_saved = self.persist_clock();
 
         // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
         let _ = core.trim_idle_log();
         let closed = core.log.close();
+        let recorded = core.record_close();
         core.dir_locks.lock().clear();
         core.stop_watches(closed.as_ref().map_or_else(Error::poisoned, |()| Error::closed()));
         core.events.close();
-        closed.and(clock_saved).and(flushed)
+        closed.and(recorded).and(flushed)
     }
 
     /// Waits for a closing engine's commits, threads and compactions to finish.
@@ -112,18 +115,6 @@ impl<E: Env> EngineHandle<E> {
         while state.compactions.is_suspended() || state.compactions.is_running() {
             core.progress.wait(&mut state);
         }
-    }
-
-    /// Saves the TTL clock in the MANIFEST, so that expired values stay expired.
-    fn persist_clock(&self) -> Result<()> {
-        let core = &*self.core;
-        let (clock @ Some(_), wall) = core.clock.to_record(&core.env) else { return Ok(()) };
-        if let Some(error) = core.state.lock().poisoned.clone() {
-            return Err(error);
-        }
-
-        let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
-        core.commit_edit(&mut core.manifest.lock(), &edit, |_| {})
     }
 }
 

@@ -11,6 +11,7 @@ use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::ttl::format;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, REVERSE_INDEX, index_keyspace_name, recorded_version, version_prefix,
     with_prefix,
@@ -131,11 +132,18 @@ impl<E: Env> Keyspace<E> {
         self.tree().check_not_dropped()
     }
 
-    /// Raises the fence, after the commits that are in progress.
-    pub(crate) fn fence(&self) -> FormatFence<E> {
+    /// Raises the fence, after the commits that are in progress, and waits until reads see them.
+    pub(crate) fn fence(&self) -> Result<FormatFence<E>> {
+        let core = self.core();
         let tree = Arc::clone(self.tree());
-        let format_seq = self.core().run_as_leader(|_| tree.format_seq.swap(u64::MAX, Ordering::AcqRel));
-        FormatFence { tree, format_seq }
+        let format_seq = core.run_as_leader(|_| tree.format_seq.swap(u64::MAX, Ordering::AcqRel));
+        let fence = FormatFence { tree, format_seq };
+        core.await_readable(core.visible()).map(|()| fence)
+    }
+
+    /// Iterates over all rows, including those whose sync is still in progress.
+    pub(crate) fn iter_with_unsynced(&self) -> DbIterator {
+        self.reader().with_unsynced().iter(Bounds::default())
     }
 
     pub(crate) fn check_not_fenced(&self) -> Result<()> {

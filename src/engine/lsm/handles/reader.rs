@@ -25,12 +25,20 @@ pub(crate) struct TreeReader<'a, E: Env> {
     tree: &'a Tree<E>,
     /// The snapshot to read at, or `None` for the latest state.
     snapshot: Option<&'a Snapshot<E>>,
+    /// Whether the latest state includes commits that are not [readable](Core::readable) yet.
+    sees_unsynced: bool,
 }
 
 impl<'a, E: Env> TreeReader<'a, E> {
     #[inline]
     pub(super) fn new(core: &'a Core<E>, tree: &'a Tree<E>, snapshot: Option<&'a Snapshot<E>>) -> TreeReader<'a, E> {
-        TreeReader { core, tree, snapshot }
+        TreeReader { core, tree, snapshot, sees_unsynced: false }
+    }
+
+    /// Includes the commits that still await their sync. The caller must not report what it reads before that.
+    #[inline]
+    pub(crate) fn with_unsynced(self) -> TreeReader<'a, E> {
+        TreeReader { sees_unsynced: true, ..self }
     }
 
     /// Returns the value of `key`.
@@ -84,7 +92,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     /// Like [`current`](Self::current), but only borrows the super-version, which is cheaper for point lookups.
     #[inline(always)]
     fn borrow_current(&self) -> Result<(SwapGuard<'a, E, SuperVersion<E>>, SeqNum)> {
-        let TreeReader { core, tree, snapshot } = *self;
+        let TreeReader { core, tree, snapshot, .. } = *self;
         let (current, seq) = match snapshot {
             Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
             None => self.load_latest(|| tree.load(&core.env)),
@@ -157,13 +165,13 @@ impl<'a, E: Env> TreeReader<'a, E> {
     /// Returns an iterator over the entries within `bounds`.
     #[inline(never)]
     pub(crate) fn iter(&self, bounds: Bounds) -> DbIterator {
-        let TreeReader { core, tree, snapshot } = *self;
+        let TreeReader { core, tree, snapshot, .. } = *self;
         if let Err(error) = self.core.check_open() {
             return DbIterator::failed(error, bounds);
         }
 
         // Load this first, because later commits may go to a memtable that is not part of `current`.
-        let visible_seq = snapshot.map_or_else(|| core.visible(), |snapshot| snapshot.at().seq);
+        let visible_seq = snapshot.map_or_else(|| self.latest_seq(), |snapshot| snapshot.at().seq);
         let open = |current: Arc<SuperVersion<E>>, at, bounds: Bounds| {
             current.version.count_scan(&bounds);
             core.report_debt(tree, &current.version);
@@ -172,7 +180,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
         };
 
         planted!(core.env, "iterator_moment_first" => if snapshot.is_none() {
-            let at = core.at();
+            let at = core.at(visible_seq);
             core.env.race_point();
             return match self.current() {
                 Ok((current, _)) => open(current, at, bounds),
@@ -223,13 +231,18 @@ impl<'a, E: Env> TreeReader<'a, E> {
             let ingests = tree.ingests();
             let current = load();
             core.env.race_point();
-            let seq = core.visible();
+            let seq = self.latest_seq();
 
             planted!(core.env, "ingest_between_reads" => return (current, seq));
             if tree.ingests() == ingests {
                 return (current, seq);
             }
         }
+    }
+
+    #[inline(always)]
+    fn latest_seq(&self) -> SeqNum {
+        if self.sees_unsynced { self.core.visible() } else { self.core.readable() }
     }
 
     /// Returns the time against which this reader checks expiry.

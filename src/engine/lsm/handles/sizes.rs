@@ -7,7 +7,6 @@ use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::core::compaction::{garbage, picker};
-use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::metrics::counters::LevelStatistics;
 use crate::lsm::versions::db_iter::Bounds;
 
@@ -91,7 +90,7 @@ impl<E: Env> Keyspace<E> {
     pub fn statistics(&self) -> KeyspaceStatistics {
         let current = self.tree().current();
         let version = &current.version;
-        let newest = ReadPoint { seq: SeqNum::MAX, ..self.core().at() };
+        let newest = self.core().at(SeqNum::MAX);
         KeyspaceStatistics {
             levels: version.level_statistics(),
             disk_bytes: version.stored_bytes(),

@@ -7,6 +7,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
 use crate::lsm::core::snapshots::Held;
+use crate::lsm::core::state::Core;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::reads::value::Value;
@@ -39,17 +40,19 @@ pub struct Snapshot<E: Env = StdEnv> {
 }
 
 impl<E: Env> Snapshot<E> {
+    /// Takes a snapshot at the sequence number that `seq` returns: [`Core::readable`], or [`Core::visible`] if the
+    /// caller waits for it to become readable.
     #[inline(never)]
-    pub(in crate::lsm) fn new(engine: Engine<E>) -> Snapshot<E> {
+    pub(in crate::lsm) fn new(engine: Engine<E>, seq: fn(&Core<E>) -> SeqNum) -> Snapshot<E> {
         let core = engine.own();
         planted!(core.env, "snapshot_moment_first" => {
-            let early = core.at();
+            let early = core.at(seq(core));
             core.env.race_point();
             let (at, held) = core.snapshots.register(|| early);
             return Snapshot { tree: Arc::clone(&core.tree), engine, at, held };
         });
         core.env.race_point();
-        let (at, held) = core.snapshots.register(|| core.at());
+        let (at, held) = core.snapshots.register(|| core.at(seq(core)));
         let tree = Arc::clone(&core.tree);
         Snapshot { engine, tree, at, held }
     }

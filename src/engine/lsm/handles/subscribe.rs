@@ -5,6 +5,7 @@ use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::core::commit::CommitInfo;
+use crate::lsm::core::state::Core;
 use crate::lsm::core::watch::Subscription;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::planted;
@@ -33,7 +34,8 @@ impl<E: Env> Keyspace<E> {
         core.run_as_leader(|_| {
             core.check_running()?;
             self.tree().check_not_dropped()?;
-            let snapshot = early.unwrap_or_else(|| self.engine().snapshot()).of(self)?;
+            let snapshot =
+                early.unwrap_or_else(|| Snapshot::new(self.engine().here().clone(), Core::visible)).of(self)?;
             let end = CommitInfo { seq: snapshot.seq(), lsn: core.log.end() };
             let subscription = Subscription::new(&core.watches, self.id(), bounds, end.seq);
             Ok(NewSubscription { keyspace: self.clone(), snapshot, subscription, end })

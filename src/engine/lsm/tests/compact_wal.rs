@@ -97,7 +97,8 @@ fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
         std::thread::yield_now();
     }
 
-    engine.close().unwrap();
+    // Closing would flush, and drop the segment.
+    engine.persist(Durability::Sync).unwrap();
     let segments = engine.core().log.segments();
     let last_full = segments.iter().rfind(|segment| env.read(&segment.path)[11] != 3).unwrap();
     let used = last_full.end_lsn.unwrap().0 - last_full.base_lsn.0;

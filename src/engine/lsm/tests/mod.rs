@@ -4,6 +4,7 @@
 mod budget;
 mod builder;
 mod callbacks;
+mod closing;
 mod cold;
 mod compact_range;
 mod compact_wal;
@@ -31,6 +32,7 @@ mod ops_backup;
 mod ops_read_only;
 mod panics;
 mod pause;
+mod pending_syncs;
 mod prefix_filters;
 mod queue;
 mod ranges;

@@ -370,9 +370,13 @@ fn an_ingest_missing_from_the_manifest_is_detected_and_recovered() {
             db.put(key(3), "behind").unwrap();
         }
 
-        db.close().unwrap();
+        // A close rewrites the MANIFEST, so put back the one that a crash would leave.
         let manifest = find(dir, "MANIFEST-").remove(0);
         let bytes = fs::read(&manifest).unwrap();
+        let current = fs::read(dir.join("CURRENT")).unwrap();
+        db.close().unwrap();
+        fs::remove_file(find(dir, "MANIFEST-").remove(0)).unwrap();
+        fs::write(dir.join("CURRENT"), current).unwrap();
         fs::write(&manifest, &bytes[..bytes.len() - 8]).unwrap();
         if writes_after_ingest {
             for error in [DB::open(dir, tiny()).map(drop), DB::open_read_only(dir, tiny()).map(drop)] {

@@ -49,15 +49,13 @@ fn flush_and_close_leave_little_space_overhead() {
 }
 
 #[test]
-fn unflushed_writes_stay_in_the_log() {
+fn a_close_trims_a_long_log() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     fill(&db);
-    let written = db.statistics().wal.bytes;
     db.close().unwrap();
     let log = bytes(&dir.path().join("wal"));
-    // Up to an eighth of a segment may be unused when the next one begins.
-    assert!((written..written * 8 / 7 + IDLE_WAL_BYTES_MAX).contains(&log), "{log} bytes for {written}");
+    assert!(log <= IDLE_WAL_BYTES_MAX, "the log takes {log} bytes");
     assert_eq!(DB::open(dir.path(), options()).unwrap().iter().count(), 100_000);
 }
 

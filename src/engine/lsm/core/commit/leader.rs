@@ -311,6 +311,9 @@ impl<E: Env> Leader<E> {
         }
 
         let (begin, end) = append_record(core, SeqNum(before.0 + 1), count, leader_commit, group)?;
+        if group.commits_after(leader_commit).any(|commit| commit.durability == Durability::Sync) {
+            core.pending_syncs.register(before, end);
+        }
         self.wake_log_thread(core, end);
         planted!(core.env, "visible_before_batch_complete" => core.visible.store(last.0, Ordering::Release));
 
@@ -341,7 +344,7 @@ impl<E: Env> Leader<E> {
         }
 
         if core.watches.is_active() {
-            core.capture_changes(before, end, group.commits_after(leader_commit));
+            core.capture_changes(before, batches());
         }
         self.record_group(core, 1 + group.len() as u64, count, bytes);
 

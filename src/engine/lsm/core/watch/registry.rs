@@ -8,7 +8,6 @@ use super::range_index::RangeIndex;
 use crate::base::Error;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::log::Lsn;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::versions::db_iter::Bounds;
 use bytes::Bytes;
@@ -21,19 +20,6 @@ use std::task::{Poll, Waker};
 const TOTAL_BYTES: usize = 256 << 20;
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 const BUFFER_BYTES_MAX: usize = 8 << 20;
-
-/// How far commits are visible and durable.
-#[derive(Clone, Copy)]
-pub(super) struct CommitProgress {
-    pub(super) visible: SeqNum,
-    pub(super) durable: Lsn,
-}
-
-impl CommitProgress {
-    fn has_reached(self, needed: CommitProgress) -> bool {
-        self.visible >= needed.visible && self.durable >= needed.durable
-    }
-}
 
 /// Why a subscription captures no more changes.
 #[derive(Clone)]
@@ -60,8 +46,8 @@ struct Subscribers {
     by_id: Vec<Subscriber>,
     free_ids: Vec<usize>,
     default_buffer_bytes: usize,
-    /// What each captured batch is waiting for, and its subscriber, in commit order.
-    unreleased: VecDeque<(CommitProgress, usize)>,
+    /// Each captured commit that is not readable yet, and its subscriber, in commit order.
+    unreleased: VecDeque<(SeqNum, usize)>,
     to_wake: Vec<Waker>,
 }
 
@@ -72,10 +58,9 @@ impl Subscribers {
         ids: &[usize],
         operation: &CapturedOperation<'_>,
         shared: &mut Option<Bytes>,
-        needed: CommitProgress,
+        commit: SeqNum,
         is_ready: bool,
     ) {
-        let commit = needed.visible;
         for &id in ids {
             let subscriber = &mut self.by_id[id];
             if subscriber.end.is_some() {
@@ -91,7 +76,7 @@ impl Subscribers {
             if is_ready && subscriber.released >= previous {
                 self.release(id, commit);
             } else if previous != commit {
-                self.unreleased.push_back((needed, id));
+                self.unreleased.push_back((commit, id));
             }
         }
     }
@@ -106,9 +91,9 @@ impl Subscribers {
         }
     }
 
-    fn release_up_to(&mut self, progress: CommitProgress) {
-        while let Some((needed, id)) = self.unreleased.pop_front_if(|(needed, _)| progress.has_reached(*needed)) {
-            self.release(id, needed.visible);
+    fn release_up_to(&mut self, readable: SeqNum) {
+        while let Some((commit, id)) = self.unreleased.pop_front_if(|(commit, _)| *commit <= readable) {
+            self.release(id, commit);
         }
     }
 }
@@ -141,23 +126,17 @@ impl Watches {
         self.needs_release.load(Ordering::Acquire)
     }
 
-    /// Captures `batch`, to be released when commits have progressed to `needed`.
-    pub(super) fn capture(
-        &self,
-        batch: &WriteBatch,
-        needed: CommitProgress,
-        clock_skew: i64,
-        progress: CommitProgress,
-    ) {
+    /// Captures `batch`, to be released when its last sequence number, `commit`, is readable.
+    pub(super) fn capture(&self, batch: &WriteBatch, commit: SeqNum, clock_skew: i64, readable: SeqNum) {
         let Registry { index, subscribers, stopped: None } = &mut *self.registry.lock() else { return };
-        let is_ready = progress.has_reached(needed);
+        let is_ready = commit <= readable;
         for operation in batch.iter() {
             let keyspace = operation.keyspace;
             let operation = CapturedOperation::new(operation, clock_skew);
             if operation.kind != ValueKind::RangeDelete {
                 let mut shared = None;
                 for range in index.containing(keyspace, operation.key) {
-                    subscribers.push(&range.ids, &operation, &mut shared, needed, is_ready);
+                    subscribers.push(&range.ids, &operation, &mut shared, commit, is_ready);
                 }
                 continue;
             }
@@ -171,7 +150,7 @@ impl Watches {
                     &range.ids,
                     &CapturedOperation { key, value, ..operation },
                     &mut None,
-                    needed,
+                    commit,
                     is_ready,
                 );
             }
@@ -179,16 +158,11 @@ impl Watches {
         self.update_needs_release(subscribers);
     }
 
-    /// Calls `progress` under the lock, so that the last of several racing threads sees the progress of all.
-    pub(super) fn release(&self, progress: &dyn Fn() -> CommitProgress) {
+    /// Calls `readable` under the lock, so that the last of several racing threads sees the progress of all.
+    pub(super) fn release(&self, readable: &dyn Fn() -> SeqNum) {
         let mut registry = self.registry.lock();
-        registry.subscribers.release_up_to(progress());
+        registry.subscribers.release_up_to(readable());
         self.unlock_and_wake(registry);
-    }
-
-    /// Returns the WAL position that has to be durable before everything can be released.
-    pub(super) fn awaited_sync(&self) -> Option<Lsn> {
-        self.registry.lock().subscribers.unreleased.iter().map(|(needed, _)| needed.durable).max()
     }
 
     /// Ends the subscriptions that overlap `bounds`. The next release wakes their readers.
@@ -202,11 +176,11 @@ impl Watches {
         self.update_needs_release(subscribers);
     }
 
-    pub(super) fn stop(&self, error: Error, progress: &dyn Fn() -> CommitProgress) {
+    pub(super) fn stop(&self, error: Error, readable: &dyn Fn() -> SeqNum) {
         let mut registry = self.registry.lock();
         registry.stopped.get_or_insert(error);
         let subscribers = &mut registry.subscribers;
-        subscribers.release_up_to(progress());
+        subscribers.release_up_to(readable());
         subscribers.unreleased.clear();
         subscribers.to_wake.extend(subscribers.by_id.iter_mut().filter_map(|subscriber| subscriber.waker.take()));
         self.unlock_and_wake(registry);

@@ -50,6 +50,8 @@
 //! | 20 | sequence number up to which every ingest has been either installed or abandoned: v |
 //!
 //! If the wall clock differed from the TTL clock, field 13 appears twice and the first one holds the wall clock.
+//! If field 3 appears twice, the first one holds a position up to which the log was durable, and shows that a log exists.
+//! Releases before 0.6.0 use only the second.
 //!
 //! **Format marker.** If the data requires a minimum release, the first record ends with a dummy table: file number 0,
 //! in level 0 of keyspace 0, in the cold directory. Its smallest key is the release number, and its largest key is `~`
@@ -102,6 +104,8 @@ pub struct VersionEdit {
     pub last_seq: Option<SeqNum>,
     /// The log position at which recovery starts replaying the commits after `last_seq`.
     pub wal_lsn: Option<Lsn>,
+    /// The WAL exists, and is durable up to this position. Only stored together with `wal_lsn`.
+    pub wal_end: Option<Lsn>,
     /// The next unused keyspace ID.
     pub next_keyspace: Option<u32>,
     /// The latest TTL clock reading, in microseconds since 1970-01-01 UTC.
@@ -143,6 +147,7 @@ impl VersionEdit {
         let scalars = [
             (1, self.next_file),
             (2, self.last_seq.map(|seq| seq.0)),
+            (3, self.wal_lsn.and(self.wal_end).map(|lsn| lsn.0)),
             (3, self.wal_lsn.map(|lsn| lsn.0)),
             (10, self.next_keyspace.map(u64::from)),
             (13, self.clock.and(self.wall)),
@@ -173,7 +178,7 @@ impl VersionEdit {
             let parsed = match tag {
                 1 => decoder.varint().map(|number| edit.next_file = Some(number)),
                 2 => decode_seq(&mut decoder).map(|seq| edit.last_seq = Some(seq)),
-                3 => decoder.varint().map(|lsn| edit.wal_lsn = Some(Lsn(lsn))),
+                3 => decoder.varint().map(|lsn| edit.wal_end = edit.wal_lsn.replace(Lsn(lsn))),
                 4 => decode_removed(&mut decoder).map(|removed| edit.tree().removed.push(removed)),
                 5 => decode_added(&mut decoder).map(|added| edit.tree().added.push(added)),
                 6 => decode_keyspace(&mut decoder)
@@ -659,6 +664,7 @@ mod tests {
             next_file: Some(number + 1),
             last_seq: Some(SeqNum(3)),
             wal_lsn: Some(Lsn(4096)),
+            wal_end: Some(Lsn(8192)),
             next_keyspace: Some(2),
             clock: Some(1 << 50),
             wall: Some(1 << 40),
@@ -701,6 +707,15 @@ mod tests {
                 assert!(decode_file(&bytes, 5, None).is_err());
             }
         });
+    }
+
+    #[test]
+    fn the_end_of_the_wal_precedes_the_replay_position_so_that_older_releases_ignore_it() {
+        let edit = VersionEdit { wal_lsn: Some(Lsn(8)), wal_end: Some(Lsn(96)), ..VersionEdit::default() };
+        let mut bytes = Vec::new();
+        edit.encode(&mut bytes);
+        assert_eq!(bytes, [3, 96, 3, 8]);
+        assert_eq!(VersionEdit::decode(&bytes), Ok(edit));
     }
 
     #[test]

@@ -40,6 +40,8 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     file_bytes: u64,
     /// The flushed sequence number and the log position at which replay starts, as last recorded.
     position: (SeqNum, Lsn),
+    /// The position up to which the WAL was durable when this process created the file.
+    wal_end: Option<Lsn>,
     /// The sequence number up to which every ingest is installed or abandoned, as last recorded.
     settled: Option<SeqNum>,
     /// The value of `end` when the file was created.
@@ -121,6 +123,7 @@ impl<E: Env> Manifest<E> {
             end,
             file_bytes,
             position,
+            wal_end: state.wal_end,
             settled,
             initial_end,
             is_unusable,
@@ -167,6 +170,7 @@ impl<E: Env> Manifest<E> {
             end,
             file_bytes,
             position,
+            wal_end: None,
             settled,
             initial_end,
             is_unusable,
@@ -264,6 +268,11 @@ impl<E: Env> Manifest<E> {
         self.is_unusable
     }
 
+    /// Returns true if edits follow the first record. A file that loses its last edits still looks complete.
+    pub(in crate::lsm) fn has_edits(&self) -> bool {
+        self.end > self.initial_end
+    }
+
     /// Returns the length of the content.
     pub(in crate::lsm) fn bytes(&self) -> u64 {
         self.end
@@ -272,6 +281,11 @@ impl<E: Env> Manifest<E> {
     /// Returns the flushed sequence number and the log position at which replay starts.
     pub(in crate::lsm) fn position(&self) -> (SeqNum, Lsn) {
         self.position
+    }
+
+    /// Returns the position up to which the WAL is recorded as durable.
+    pub(in crate::lsm) fn wal_end(&self) -> Option<Lsn> {
+        self.wal_end
     }
 
     /// Returns the sequence number up to which every ingest has been installed or abandoned.

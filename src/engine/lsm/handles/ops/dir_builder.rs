@@ -18,6 +18,7 @@ use crate::lsm::files::file_names::{
     CURRENT, FileType, IDENTITY, IDENTITY_TEMPORARY, INCOMPLETE, WAL_DIR, is_of_engine,
 };
 use crate::planted;
+use std::cell::Cell;
 use std::io;
 use std::path::Path;
 
@@ -35,6 +36,8 @@ pub(super) struct EngineDirBuilder<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     keys: Option<&'a KeyRing>,
+    /// The end of the WAL, once one has been written.
+    wal_end: Cell<Option<Lsn>>,
     _lock: <E::Disk as Disk>::DirLock,
 }
 
@@ -66,7 +69,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
             _ => Error::io("lock", dir, error),
         })?;
-        let builder = EngineDirBuilder { env, dir, keys, _lock: lock };
+        let builder = EngineDirBuilder { env, dir, keys, wal_end: Cell::new(None), _lock: lock };
         let list = || disk.list(dir).map_err(|error| Error::io("list", dir, error));
         let mut entries = list()?;
         if builder.are_leftovers(&entries) {
@@ -119,17 +122,16 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             let Frame { kind, count, first_id, tag, payload, .. } = frame;
             log.append(&Append { kind, count, first_id: Some(first_id), tag, parts: &[payload] }).map(|_| ())
         })?;
-        log.sync_to(log.end())?;
-        // Sync the end marker too, so that recovery never mistakes a corrupt last record for a torn one.
-        log.mark()?;
-        log.sync_to(log.end())?;
-        log.close()
+        log.close()?;
+        self.wal_end.set(Some(log.durable_content_end()));
+        Ok(())
     }
 
     /// Completes the directory by writing `edit` as MANIFEST `file_no` and removing `INCOMPLETE`.
     pub(super) fn finish(&self, file_no: u64, edit: &VersionEdit) -> Result<()> {
         assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the new WAL starts at position 0");
-        drop(Manifest::create(self.env, self.dir, file_no, edit, self.keys)?);
+        let edit = VersionEdit { wal_end: self.wal_end.get(), ..edit.clone() };
+        drop(Manifest::create(self.env, self.dir, file_no, &edit, self.keys)?);
         let disk = self.env.disk();
         let path = self.dir.join(INCOMPLETE);
         match disk.remove(&path) {

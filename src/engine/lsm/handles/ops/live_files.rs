@@ -68,6 +68,7 @@ impl<E: Env> LiveFiles<E> {
         };
 
         let seq = if core.options.wal { core.visible() } else { position.seq };
+        core.await_readable(seq)?;
         core.check_log_result(core.log.write_out())?;
         let tail = core.log.tail(lsn)?;
 
@@ -127,6 +128,7 @@ impl<E: Env> LiveFiles<E> {
             next_file: Some(self.next_file + 1),
             last_seq: Some(self.position.seq),
             wal_lsn: Some(Lsn(0)),
+            wal_end: None,
             next_keyspace: Some(self.next_keyspace),
             clock: self.clock.0,
             wall: self.clock.1,

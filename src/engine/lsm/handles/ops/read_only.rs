@@ -10,6 +10,8 @@
 //! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and
 //! `read_only_without_log`.
 //!
+//! The WAL does not say which commits await a sync, so a view syncs whatever it has replayed before it shows it.
+//!
 //! A scan can race with the writer, which follows three ordering rules. It only removes a table or WAL segment after a
 //! newer MANIFEST is in effect. It only removes a MANIFEST after switching `CURRENT`. It only mentions a keyspace,
 //! merge operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore
@@ -25,7 +27,7 @@ use crate::env::{Disk, Env, Mutex, RwLock, StdEnv, read_file};
 use crate::log::Lsn;
 use crate::log::view::ReadOnlyChain;
 use crate::lsm::config::declarations::Declarations;
-use crate::lsm::config::options::Options;
+use crate::lsm::config::options::{Durability, Options};
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::integrity::IntegrityReport;
 use crate::lsm::core::recovery::{Found, Known, ManifestContents, Replayed};
@@ -165,6 +167,9 @@ impl Engine<StdEnv> {
     /// Only read-related options apply: the block cache, the memtable size for WAL replay, the encryption keys and the
     /// merge operator. The operator is used for every keyspace whose merges were written with it.
     ///
+    /// With the default [`Durability::Sync`], the view syncs any unsynced end of the WAL, so that it shows nothing that a
+    /// power loss can undo. A weaker [`Options::durability`] skips that sync.
+    ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there is no engine or an option is out of range,
     /// [`Corruption`](ErrorKind::Corruption) naming the file, [`Key`](ErrorKind::Key) if the engine is encrypted and a
@@ -242,7 +247,7 @@ impl<E: Env> ReadOnly<E> {
         let (seen, end) = last_end
             .take()
             .and_then(|end| context.resume(&known, end))
-            .map_or_else(|| context.scan_until_stable(), Ok)?;
+            .unwrap_or_else(|| context.scan_until_stable())?;
         *last_end = end;
         let seq = seen.at.seq;
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
@@ -519,7 +524,7 @@ struct ScanContext<'a, E: Env> {
 
 impl<E: Env> ScanContext<'_, E> {
     /// Resumes the scan that produced `known` if only the WAL has grown. Returns `None` if a full scan is needed.
-    fn resume(&self, known: &ScanState<E>, last: ResumePoint<E>) -> Option<Scan<E>> {
+    fn resume(&self, known: &ScanState<E>, last: ResumePoint<E>) -> Option<Result<Scan<E>>> {
         let ResumePoint { manifest, mut replayed, chain, end } = last;
         let wal_dir = self.dir.join(WAL_DIR);
         if !is_unchanged(self.env, self.dir, manifest) {
@@ -529,12 +534,23 @@ impl<E: Env> ScanContext<'_, E> {
         let metadata = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
         let before = metadata(&replayed);
         let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
+        if let Err(error) = self.sync(&chain, &replayed, known.at.seq) {
+            return Some(Err(error));
+        }
         let at = ReadPoint { seq: replayed.seen(), time: known.clock.now(self.env) };
         let trees = Arc::clone(&known.trees);
         let names = Arc::clone(&known.names);
         let clock = Arc::clone(&known.clock);
         let seen = ScanState { trees, names, at, clock, log_keys: chain.key_ids() };
-        (metadata(&replayed) == before).then(|| (seen, Some(ResumePoint { manifest, replayed, chain, end })))
+        (metadata(&replayed) == before).then(|| Ok((seen, Some(ResumePoint { manifest, replayed, chain, end }))))
+    }
+
+    /// Makes the replayed commits durable if there are any after `synced`, and the options ask for it.
+    fn sync(&self, chain: &ReadOnlyChain<E>, replayed: &Replayed, synced: SeqNum) -> Result<()> {
+        if self.options.durability != Durability::Sync || replayed.seen() <= synced {
+            return Ok(());
+        }
+        chain.sync_to(replayed.end)
     }
 
     /// Retries until a scan completes without the directory changing.
@@ -616,6 +632,7 @@ impl<E: Env> ScanContext<'_, E> {
         let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         if let Some((chain, _)) = &log {
             chain.check_tail()?;
+            self.sync(chain, &replayed, durable.position.seq)?;
         }
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
         let trees: SortedMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
@@ -653,16 +670,22 @@ pub(super) fn replay<E: Env>(
 ) -> Result<Option<(ReadOnlyChain<E>, Lsn)>> {
     planted!(env, "read_only_without_log" => return Ok(None));
     let wal_dir = dir.join(WAL_DIR);
-    let listed = env.disk().list(&wal_dir);
-    // A checkpoint that was never opened for writing has no log.
-    if durable.position.lsn == Lsn(0) && listed.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        return Ok(None);
+    let required_end = durable.required_wal_end();
+    let missing = || Error::corruption(&wal_dir, 0, "the log is missing");
+    if env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        return if required_end.is_some() { Err(missing()) } else { Ok(None) };
     }
 
     let chain = ReadOnlyChain::open(env.clone(), &wal_dir, options.encryption.clone())?;
+    if required_end.is_some() && chain.key_ids().is_empty() {
+        return Err(missing());
+    }
+
     let end = chain.replay(durable.position.lsn, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
-    if end < durable.position.lsn {
-        let what = format_args!("the log ends at {end}, but the manifest needs it from {}", durable.position.lsn);
+    if let Some(required_end) = required_end.filter(|required_end| end < *required_end) {
+        // Prefer an error that names the segment.
+        chain.check_tail()?;
+        let what = format_args!("the log ends at {end}, but the manifest needs it up to {required_end}");
         return Err(Error::corruption(&wal_dir, end.0, what));
     }
     replayed.check_complete(&wal_dir, end)?;

@@ -153,6 +153,9 @@ pub struct Savepoint {
 /// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the
 /// writes made before its creation.
 ///
+/// So that a hot key can be updated many times per sync, reads also see commits whose sync is still in progress. Act on
+/// what you have read only after [`commit`](Self::commit), which waits for those syncs even if nothing was written.
+///
 /// A transaction never conflicts if it only reads without locks, or only puts and deletes unindexed data.
 ///
 /// ```
@@ -212,7 +215,7 @@ impl<E: Env> Engine<E> {
     pub fn transaction(&self, options: TransactionOptions) -> Transaction<E> {
         let TransactionOptions { pessimistic, lock_timeout, bytes_max } = options;
         let engine = self.here().clone();
-        let snapshot = engine.snapshot();
+        let snapshot = Snapshot::new(engine.clone(), Core::visible);
         let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
         let held_locks = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
         let writes = WriteSet::default();
@@ -562,7 +565,7 @@ impl<E: Env> Transaction<E> {
 
     /// Commits the writes atomically, provided that nothing the transaction read has changed.
     ///
-    /// A read-only transaction does not write to the WAL. If it holds no locks either, it always succeeds and returns
+    /// A read-only transaction does not write to the WAL. If it holds no locks either, it never conflicts and returns
     /// its snapshot's [`CommitInfo`]. Locks are released as soon as the writes are visible, before they are durable.
     /// This is safe because no later commit can survive a crash without them.
     ///
@@ -596,7 +599,8 @@ impl<E: Env> Transaction<E> {
         if writes.len() == 0 && !has_locked {
             core.check_open()?;
             core.env.reached("txn.read_only");
-            return Ok(CommitInfo { seq: snapshot.seq(), lsn: core.log.end() });
+            let info = CommitInfo { seq: snapshot.seq(), lsn: core.log.end() };
+            return sync(core, info, Durability::Buffered).map(|()| info);
         }
 
         let checking = Checking::begin(&core.checking);
@@ -609,7 +613,9 @@ impl<E: Env> Transaction<E> {
         if writes.len() == 0 {
             core.check_open()?;
             let seq = check.map_or(snapshot.seq(), |check| check.since());
-            return Ok(CommitInfo { seq, lsn: core.log.end() });
+            let info = CommitInfo { seq, lsn: core.log.end() };
+            drop((checking, committer, held_locks, snapshot));
+            return sync(core, info, Durability::Buffered).map(|()| info);
         }
 
         let mut batch = writes.into_batch(&core.identity)?;
@@ -740,7 +746,7 @@ impl<E: Env> Transaction<E> {
         let is_current = self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key));
         let held = (!is_current).then_some(&self.snapshot);
         // Read the expiry time first, so that a value that expires between the two reads is treated as absent.
-        let expiry = TreeReader::new(self.engine.own(), tree, held).expiry(key)?;
+        let expiry = TreeReader::new(self.engine.own(), tree, held).with_unsynced().expiry(key)?;
         let value = self.get_committed(tree, key)?;
         let expiry = if value.is_some() { expiry } else { None };
         Ok((value, expiry))
@@ -749,7 +755,7 @@ impl<E: Env> Transaction<E> {
     fn get_committed(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
         let core = self.engine.own();
         if self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key)) {
-            return TreeReader::new(core, tree, None).get(key);
+            return TreeReader::new(core, tree, None).with_unsynced().get(key);
         }
         let value = TreeReader::new(core, tree, Some(&self.snapshot)).get(key)?;
         planted!(core.env, "txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
@@ -794,7 +800,7 @@ impl<E: Env> Transaction<E> {
         let mut has_read = false;
         let value = self.get_with_writes(tree, key, || {
             has_read = true;
-            TreeReader::new(core, tree, None).get(key)
+            TreeReader::new(core, tree, None).with_unsynced().get(key)
         })?;
         if has_read && let Some(held_locks) = &mut self.held_locks {
             held_locks.note_read(tree.id, key, seq);

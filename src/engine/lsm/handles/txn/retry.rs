@@ -66,7 +66,9 @@ impl<E: Env> Engine<E> {
 
             match result {
                 Err(error) if *error.kind() == retryable && attempts.has_more() => attempts.prepare_retry(),
-                result => return result,
+                Ok(result) => return Ok(result),
+                // The error may rest on what the closure has read.
+                Err(error) => return self.core().await_readable(self.core().visible()).and(Err(error)),
             }
         }
     }
@@ -126,8 +128,7 @@ impl<E: Env> Engine<E> {
     /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
-    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and
-    /// the value it found may not be durable yet.
+    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written.
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.replace(None, key.as_ref(), |value| (value == expected).then_some(new)).map(|(_, is_set)| is_set)
     }
@@ -153,7 +154,7 @@ impl<E: Env> Engine<E> {
             let decision = decide(previous.as_deref());
             drop(in_closure);
 
-            let Some(new) = decision else { return Ok((previous, false)) };
+            let Some(new) = decision else { return transaction.commit().map(|_| (previous, false)) };
             match (new, keyspace) {
                 (Some(new), None) => transaction.put(key, new)?,
                 (Some(new), Some(keyspace)) => transaction.put_in(keyspace, key, new)?,

@@ -150,7 +150,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
         let core = engine.core();
         let end = match outcome {
             Ok(_) => attempts.commit(transaction, |_, _, _| Ok(()))?,
-            Err(_) => CommitInfo { seq: transaction.seq(), lsn: core.log.end() },
+            Err(_) => CommitInfo { seq: core.visible(), lsn: core.log.end() },
         };
         Ok(TxnOutcome { end, outcome })
     }

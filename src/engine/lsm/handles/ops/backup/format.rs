@@ -454,6 +454,7 @@ mod tests {
                 next_file: Some(9),
                 last_seq: Some(SeqNum(7)),
                 wal_lsn: Some(Lsn(0)),
+                wal_end: None,
                 next_keyspace: Some(3),
                 clock: None,
                 wall: None,

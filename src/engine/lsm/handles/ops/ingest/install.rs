@@ -128,7 +128,7 @@ impl<'a, E: Env> Ingest<'a, E> {
         core.check_writer()?;
         if self.parts.iter().all(|part| part.tables.is_empty()) {
             assert!(self.parts.is_empty() && self.dropped.is_empty(), "a change of keyspaces has a catalog record");
-            return Ok(CommitInfo { seq: core.visible(), lsn: core.log.end() });
+            return Ok(CommitInfo { seq: core.readable(), lsn: core.log.end() });
         }
 
         self.sync_names()?;
@@ -351,7 +351,9 @@ impl<'a, E: Env> Ingest<'a, E> {
 
     fn sync_log(&self, end: Lsn) -> Result<()> {
         planted!(self.core.env, "ingest_log_not_synced" => return Ok(()));
-        self.core.check_log_result(self.core.log.sync_to(end))
+        self.core.check_log_result(self.core.log.sync_to(end))?;
+        self.core.pending_syncs.release(end);
+        Ok(())
     }
 
     /// Appends a record with `count` no-ops, and returns its end position.

@@ -89,6 +89,8 @@ pub(super) struct RepairScan {
     /// The next unused file number.
     pub(super) next_file: u64,
     pub(super) position: CommitPosition,
+    /// The position up to which the MANIFEST records the WAL as durable.
+    pub(super) wal_end: Option<Lsn>,
     /// The highest sequence number in tables and MANIFEST.
     pub(super) last_seq: SeqNum,
     /// True if the WAL is complete and picks up where the tables end.
@@ -166,6 +168,7 @@ impl RepairScan {
             settled: state.durable.as_ref().and_then(|durable| durable.settled),
             next_file: in_manifest.max(highest + 1),
             position: state.durable.as_ref().map(|durable| durable.position).unwrap_or_default(),
+            wal_end: state.durable.as_ref().and_then(|durable| durable.wal_end),
             last_seq: state.durable.as_ref().map(|durable| durable.position.seq).unwrap_or_default(),
             log_is_intact: false,
             current_is_bad: state.current_is_bad,
@@ -430,8 +433,10 @@ impl RepairScan {
         let mut lost = Vec::new();
         let mut seqs = Vec::new();
         let mut last_frame = None;
+        let mut end = self.position.lsn;
         let gaps = salvage(env, &wal_dir, options.encryption.as_ref(), &mut |frame| {
             last_frame = Some(frame.lsn);
+            end = frame.end;
             for record in records_of(frame) {
                 match record {
                     Ok((_, record)) => {
@@ -464,7 +469,7 @@ impl RepairScan {
 
         // Only a later commit's sequence number tells what a gap held. A gap at offset 0 stands for a whole segment.
         let may_hide_commits = |gap: &&Gap| match gap.offset {
-            0 => gap.file == newest_segment || last_frame.is_none(),
+            0 => gap.file >= newest_segment || last_frame.is_none(),
             _ => last_frame < Some(gap.to) && (!self.exact || gap.to > self.position.lsn),
         };
         lost.extend(gaps.iter().filter(may_hide_commits).map(|gap| Lost {
@@ -474,6 +479,11 @@ impl RepairScan {
             loses_entries: true,
             ..Lost::default()
         }));
+
+        if lost.is_empty() && self.wal_end > Some(end.max(self.position.lsn)) {
+            let what = "ends earlier than the MANIFEST records: the last unflushed writes are lost".to_owned();
+            lost.push(Lost { file: wal_dir, what, loses_entries: true, ..Lost::default() });
+        }
 
         report.lost.extend(lost);
         report.lost_seqs.extend(seqs);
