@@ -290,6 +290,12 @@ fn a_write_is_durable_when_its_reply_leaves() {
 }
 
 #[test]
+fn a_write_is_durable_when_a_reply_reveals_it() {
+    let server = (Topology::Single, &["appendfsync always"][..]);
+    assert_rounds_detect("server_read_before_sync", "lost-write", server, "get count|incr count|get count");
+}
+
+#[test]
 fn no_write_commits_after_the_reply_to_a_pause() {
     assert_rounds_detect("server_pause_undrained", "broken-pause", SINGLE, "incr count#,client pause 20 write");
 }

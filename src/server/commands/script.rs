@@ -222,7 +222,9 @@ fn kill_function(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
 
 fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let mut payload = Vec::new();
-    for library in server.scripts.libraries().all() {
+    let libraries = server.scripts.libraries();
+    state.syncs |= server.backend.databases().has_unsynced();
+    for library in libraries.all() {
         let needed = 2 * (payload.len() + library.text.len());
         if !state.reserve_reply(needed) {
             return state.retry_reply(state.out.len(), needed);
@@ -283,6 +285,7 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     let libraries = server.scripts.libraries();
+    state.syncs |= server.backend.databases().has_unsynced();
     let wanted = |library: &&Arc<Library>| {
         let name = library.name.to_ascii_lowercase();
         pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &name))

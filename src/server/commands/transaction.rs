@@ -523,7 +523,8 @@ fn attempt(
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
-    let ran_write_command = batch.ran_write_command();
+    let reads_all = || requests.iter().any(|(command, _)| command.has(WHOLE));
+    let depends_on_sync = batch.ran_write_command() || batch.has_read_unsynced(reads_all);
 
     // A transaction without data commands can run on any node, including one that never leads `state.group`.
     let has_group = !server.is_sharded()
@@ -537,7 +538,7 @@ fn attempt(
         true => server.publisher.announce(state.group, plan, state.client.id),
         false => server.publisher.announce_without_group(plan, state.client.id),
     });
-    conclude(server, state, committed, ran_write_command);
+    conclude(server, state, committed, depends_on_sync);
     Ok(flow)
 }
 
@@ -546,14 +547,14 @@ fn conclude(
     server: &Server,
     state: &mut SessionState,
     committed: Result<Commit, CommitFailure>,
-    ran_write_command: bool,
+    depends_on_sync: bool,
 ) {
     if let Some(resumable) = &mut state.resumable {
         resumable.end_batch(server, committed.as_ref().is_ok_and(|commit| commit.position.is_some()));
     }
     match committed {
         Ok(commit) => {
-            state.syncs |= ran_write_command && server.awaits_syncs();
+            state.syncs |= depends_on_sync && server.awaits_syncs();
             if commit.position.is_some() {
                 state.wrote = true;
                 server.backend.write_succeeded();

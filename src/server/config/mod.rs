@@ -518,6 +518,11 @@ impl Config {
         self.engine == EngineKind::Aidb || self.value(setting::APPENDONLY)
     }
 
+    /// Returns whether replies wait for a sync. In a cluster, they wait for a majority instead.
+    pub(super) fn syncs_always(&self) -> bool {
+        self.logs_writes() && self.appendfsync == AppendFsync::Always && !self.is_in_cluster()
+    }
+
     /// Returns whether this server is a cluster node, or is waiting to become one.
     pub(super) fn is_in_cluster(&self) -> bool {
         self.value(setting::CLUSTER_ENABLED)

@@ -85,10 +85,8 @@ impl Settings {
     }
 
     fn cache_hot_settings(&self, config: &Config) {
-        // In a cluster, replies wait for a majority instead.
-        let always = config.logs_writes() && config.appendfsync == AppendFsync::Always && !config.is_in_cluster();
         let reply_limit = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_normal_clients();
-        self.syncs_always.store(always, Ordering::Relaxed);
+        self.syncs_always.store(config.syncs_always(), Ordering::Relaxed);
         self.syncs_every_second.store(config.appendfsync == AppendFsync::EverySecond, Ordering::Relaxed);
         self.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
         self.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);

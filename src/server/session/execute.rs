@@ -22,7 +22,6 @@ use crate::command::Plan;
 use crate::command::db::Called;
 use crate::command::registry::REACHES;
 use crate::env::Env;
-use crate::planted;
 use crate::resp::{Encoder, Parser};
 use crate::server::Server;
 use crate::server::clients::Client;
@@ -30,7 +29,7 @@ use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
 use crate::server::commands::{COMMANDS, Flow, SessionState, Wait};
-use crate::server::host::{HostEnv, run_blocking};
+use crate::server::host::run_blocking;
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::blocking::{LONG, prefetch};
 use crate::server::storage::lock_wait::Turn;
@@ -380,8 +379,7 @@ impl Executor {
         if let Some(resumable) = &mut state.resumable {
             resumable.end_batch(server, report.stored);
         }
-        planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
-        self.needs_sync |= (report.stored || report.ran_write_command) && always;
+        self.needs_sync |= (report.stored || report.ran_write_command || report.has_read_unsynced) && always;
         self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);
         if report.requests == 0 {
             return report.stopped.map_or(Flow::Continue, |stopped| Flow::Wait(stopped.into()));
@@ -510,7 +508,7 @@ impl Executor {
         }
     }
 
-    /// Replaces the pending replies to writes by an error after a failed sync.
+    /// Replaces the pending replies to writes, and to reads of unsynced writes, by an error after a failed sync.
     pub(super) fn deny_writes(&mut self, server: &Server, state: &mut SessionState, error: &Error) {
         server.backend.write_failed(error);
         replace(&mut state.out, &self.writes, &refusal(error));

@@ -372,6 +372,11 @@ impl Session {
         }
         if self.transport.is_empty() {
             self.take_output();
+            let has_messages = !self.state.subscriptions.is_empty() && !self.transport.is_empty();
+            if has_messages && self.server.backend.databases().has_unsynced_events() {
+                // A keyspace event reveals a write. If the sync fails, the writer is told, and messages still flow.
+                let _ = Box::pin(self.server.syncer.synced()).await;
+            }
         }
 
         let mut idle = self.transport.is_idle();

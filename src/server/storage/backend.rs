@@ -21,6 +21,7 @@ use super::syncer::Syncer;
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{CommitFailure, Common, KeyLocks};
 use crate::command::eviction::MaxMemory;
+use crate::command::registry::WHOLE;
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::string::format::PIECE_BYTES;
@@ -28,6 +29,7 @@ use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, OpenMode, take_device_reads};
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, Statistics};
+use crate::planted;
 use crate::resp::Encoder;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
@@ -288,6 +290,17 @@ impl Backend {
 
         run.observers.tracking.read(run.caller.id, batch.take_reads());
         report.ran_write_command = batch.ran_write_command();
+        let reads_all = || run.requests[..report.requests].iter().any(|request| data_command(request).1.has(WHOLE));
+        report.has_read_unsynced = batch.has_read_unsynced(reads_all);
+        planted!(HostEnv, "server_read_before_sync" => report.has_read_unsynced = false);
+        planted!(HostEnv, "server_idle_write_unsynced" => if report.ran_write_command {
+            report.ran_write_command = false;
+            report.has_read_unsynced = false;
+        });
+        if report.has_read_unsynced {
+            HostEnv.reached("server.read_awaits_sync");
+            run.hold_back_reads(&report);
+        }
         if run.caller.journal.is_some() {
             run.add_receipts(&mut batch, &report, out);
         }
@@ -456,6 +469,7 @@ impl Backend {
         // Key-miss and new-key events are rarely enabled, so record them only on request.
         databases.record_all_events(config.events.has(b'm') || config.events.has(b'n'));
         databases.set_has_events(!config.events.is_empty());
+        databases.track_unsynced(config.syncs_always(), is_loaded);
         for (setting, limit) in setting::LIMITS {
             databases.limits().set(*limit, config.value(*setting));
         }

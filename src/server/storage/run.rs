@@ -264,6 +264,20 @@ impl CommandRun<'_> {
         }
     }
 
+    /// Adds the run's other replies to those of its writes, which a failed sync replaces with errors.
+    #[cold]
+    pub(super) fn hold_back_reads(&mut self, report: &RunReport) {
+        let Some(writes) = &mut self.observers.writes else { return };
+        writes.retain(|reply| reply.end <= report.start);
+
+        let answered = report.requests - usize::from(report.waiting.is_some());
+        let mut start = report.start;
+        for cost in &self.observers.costs[..answered] {
+            writes.push(start..start + cost.reply_bytes);
+            start += cost.reply_bytes;
+        }
+    }
+
     /// Records the reply at `start`. Returns whether the replies have to be sent before the request at index `next` runs.
     fn fills_receipt(&mut self, next: usize, start: usize, out: &Encoder) -> bool {
         let Some(journal) = &mut self.caller.journal else { return false };
@@ -313,6 +327,8 @@ pub(crate) struct RunReport {
     /// Whether the run included a write command, even a no-op, whose reply may depend on other clients' unsynced
     /// writes.
     pub(crate) ran_write_command: bool,
+    /// Whether the run may have read another client's unsynced write.
+    pub(crate) has_read_unsynced: bool,
     /// Whether the store refused the writes. All of them are then answered with an error.
     pub(crate) is_refused: bool,
     /// Indexes of the requests that were answered with an error.

@@ -4,7 +4,7 @@
 //! | from this moment on | a write survives |
 //! |---|---|
 //! | its reply, with a log | the end of the process |
-//! | its reply under `appendfsync always`; `WAITAOF`; [`SYNCED_NS`] under `everysec`; `SAVE`; a graceful shutdown | a power loss |
+//! | its reply, or one that reads its key, under `appendfsync always`; `WAITAOF`; [`SYNCED_NS`] under `everysec`; `SAVE`; a graceful shutdown | a power loss |
 //! | without a log: twice that time under `save 1 1`; the reply to a later `FLUSHALL` | a power loss |
 //! | in a cluster, any reply that depends on it | every fault |
 //!
@@ -15,7 +15,9 @@
 use super::content::{Content, DbKey, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
-use super::{CheckResult, Modification, Place, ServerModel, disk, ensure, has_bad_disk, now_ns, show, spec_of, wall};
+use super::{
+    CheckResult, Modification, Place, ServerModel, disk, ensure, has_bad_disk, keys_of, now_ns, show, spec_of, wall,
+};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
@@ -167,6 +169,7 @@ impl ServerModel {
             }
             local_writes
         } else {
+            self.record_read_guarantee(execution);
             return Ok(());
         };
 
@@ -197,6 +200,19 @@ impl ServerModel {
         } else if self.syncs_in_time(place.node) {
             self.copy(place).awaiting_sync.push((now_ns(), writes.clone()));
         }
+    }
+
+    /// Under `appendfsync always`, records that the writes to the keys that a command has read must survive.
+    fn record_read_guarantee(&mut self, execution: &Execution) {
+        let Execution { command, place, depends_on, disk_seq, .. } = execution;
+        let Some(spec) = spec_of(&command.args).filter(|_| self.setting(place.node, "appendfsync") == "always") else {
+            return;
+        };
+
+        let keys = keys_of(spec, &command.args);
+        let local_writes = depends_on.within(&self.copy(*place).own);
+        let read = self.history.changing(&local_writes, |(db, key)| *db == command.db && keys.contains(&key));
+        self.require_durable(*place, &read, *disk_seq);
     }
 
     /// Records the durability that a reply guarantees for `writes` on a server without a log.

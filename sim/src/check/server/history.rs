@@ -192,6 +192,17 @@ impl WriteHistory {
         write.is_stored = Some(is_stored);
     }
 
+    /// Returns those of `writes` that modify a key for which `is_wanted` returns true.
+    pub(super) fn changing(&self, writes: &WriteSet, is_wanted: impl Fn(&DbKey) -> bool) -> WriteSet {
+        let mut found = WriteSet::default();
+        for number in writes.numbers() {
+            if self.writes[number].changes.iter().any(|change| is_wanted(&change.key) && change.modifies()) {
+                found.insert(number);
+            }
+        }
+        found
+    }
+
     fn branches_of(&self, group: usize) -> impl Iterator<Item = &Branch> {
         self.branches.iter().filter(move |branch| branch.group == group)
     }

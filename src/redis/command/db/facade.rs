@@ -554,6 +554,24 @@ impl<E: Env> Databases<E> {
         self.common.has_no_events.store(!has_events, Ordering::Relaxed);
     }
 
+    /// Sets whether to track which keys have unsynced writes. `has_writes` says whether any may exist already.
+    #[doc(hidden)]
+    pub fn track_unsynced(&self, is_enabled: bool, has_writes: bool) {
+        self.unsynced.enable(is_enabled, has_writes);
+    }
+
+    /// Returns whether any tracked write still needs a [`sync`](Self::sync).
+    #[doc(hidden)]
+    pub fn has_unsynced(&self) -> bool {
+        self.unsynced.has_any()
+    }
+
+    /// Returns whether keyspace events may have been sent for writes that still need a sync.
+    #[doc(hidden)]
+    pub fn has_unsynced_events(&self) -> bool {
+        !self.common.has_no_events.load(Ordering::Relaxed) && self.has_unsynced()
+    }
+
     /// Keeps expired keys in the store until `until_ms`: reads do not remove them.
     pub fn pause_expiry(&self, until_ms: u64) {
         self.common.expiry_paused_until_ms.store(until_ms, Ordering::Relaxed);

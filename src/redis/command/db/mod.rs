@@ -45,6 +45,7 @@
 //! | component | owns |
 //! |---|---|
 //! | `LockManager` | locks on keys and on the layout (each database's epoch), watches and blocked clients |
+//! | `UnsyncedKeys` | which keys have writes that a reply must not reveal before a sync |
 //! | `Evictor` | the memory limit, eviction candidates and key access tracking |
 //! | `Following` | whether there is a master, and the term (the period under one master or leader) |
 //! | `Propagator` | the stream to replicas, and the command log |
@@ -127,6 +128,7 @@ use self::format::{LAYOUT_KEY, Layout};
 use self::locks::lock_table::LockTable;
 use self::locks::locking::{LockManager, LockSet, Scope};
 use self::locks::releases::Releases;
+use self::locks::unsynced::UnsyncedKeys;
 use self::locks::watchers::KeyWatchers;
 use self::names::{NameIndex, NameIndexState};
 pub(crate) use self::replication::cluster_stream::stored_offset;
@@ -201,6 +203,7 @@ pub struct Databases<E: Env> {
     sizes: Mutex<E, Vec<Arc<Db>>>,
 
     locks: LockManager<E>,
+    unsynced: UnsyncedKeys,
     counts: Counts<E>,
     ids: Ids<E>,
     due: NextExpiry,
@@ -474,6 +477,7 @@ impl<E: Env> Databases<E> {
             slots,
             sizes,
             locks: LockManager::new(store.clone(), table, releases, layout, watchers),
+            unsynced: UnsyncedKeys::default(),
             counts,
             ids,
             due: NextExpiry::default(),
@@ -714,8 +718,7 @@ impl<E: Env> Databases<E> {
         let written = stream.written();
 
         stream.sync_disk();
-        self.store.sync()?;
-        self.propagator.log().sync()?;
+        self.unsynced.during_sync(|| self.store.sync().and_then(|()| self.propagator.log().sync()))?;
         stream.note_synced(written);
         Ok(())
     }

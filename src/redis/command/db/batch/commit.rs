@@ -168,7 +168,13 @@ impl<E: Env> Batch<'_, E> {
             return Ok(Commit::default());
         }
 
-        match self.write_to_store() {
+        let is_tracked = databases.unsynced.begin_write();
+        let written = self.write_to_store();
+        if is_tracked {
+            databases.unsynced.end_write(self.locks.keys.locks(true).filter(|_| written.is_ok()));
+        }
+
+        match written {
             Ok(position) => {
                 self.finish_written(&tally, &totals);
                 Ok(Commit { position: Some(position) })

@@ -158,6 +158,14 @@ impl<'d, E: Env> Batch<'d, E> {
         self.plan.work.ran == CommandsRun::Write || self.changes() > 0
     }
 
+    /// Returns whether the batch may have read a tracked write that is not synced yet. `reads_all` says whether it has
+    /// run a command that lists or counts keys.
+    #[doc(hidden)]
+    pub fn has_read_unsynced(&self, reads_all: impl FnOnce() -> bool) -> bool {
+        let unsynced = &self.databases.unsynced;
+        unsynced.has_any() && (unsynced.has_any_of(self.locks.keys.locks(false)) || reads_all())
+    }
+
     /// Runs one command in database `db`, and appends its reply or error to `out`.
     ///
     /// The caller then has to [`serve`](Self::serve) the clients blocked on the changed keys.

@@ -257,6 +257,12 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         is_claimed || self.extra_locks.contains(&wanted.lock())
     }
 
+    /// Returns the locks that are held, or only the exclusive ones. [`WHOLE`] is listed only if it is exclusive.
+    pub(in crate::command::db) fn locks(&self, only_exclusive: bool) -> impl Iterator<Item = LockId> {
+        let is_listed = move |claim: &&Claim| !claim.is_shared() || !only_exclusive && claim.lock() != WHOLE;
+        self.claims.iter().filter(is_listed).map(|claim| claim.lock()).chain(self.extra_locks.iter().copied())
+    }
+
     /// Returns a hint that spreads concurrent batches across counter stripes.
     pub(in crate::command::db) fn last_lock(&self) -> u32 {
         self.claims[self.claims.len() - 1].lock() as u32

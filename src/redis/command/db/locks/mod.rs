@@ -1,4 +1,4 @@
-//! Key locks, watched keys and blocked clients.
+//! Key locks, watched and unsynced keys, and blocked clients.
 
 pub(super) mod blocked;
 pub(super) mod fan_out;
@@ -6,5 +6,6 @@ pub(super) mod lock_table;
 pub(super) mod locking;
 pub(super) mod planned;
 pub(super) mod releases;
+pub(super) mod unsynced;
 pub(super) mod waiters;
 pub(super) mod watchers;

@@ -21,6 +21,7 @@ use super::stream_records::{has_stream, put_records, stream_history, stream_stat
 use crate::base::{Error, Result};
 use crate::command::db::batch::in_place::InPlace;
 use crate::command::db::batch::observed::observe_aside;
+use crate::command::db::locks::lock_table::WHOLE;
 use crate::command::db::locks::locking::LockManager;
 use crate::command::db::{DatabaseSnapshot, Databases};
 use crate::command::store::{Position, Store};
@@ -234,6 +235,7 @@ impl<E: Env> Propagator<E> {
             self.log.append(&logged, position)?;
             self.store.write(writes)
         })?;
+        databases.unsynced.stamp([WHOLE].into_iter());
         turn.commit();
 
         planted!(self, "server_functions_uncounted" => return Ok(()));
