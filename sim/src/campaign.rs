@@ -126,6 +126,7 @@ pub fn fault_kind(event: &FaultEvent) -> &'static str {
         Fault::BitRot { .. } => "bit rot",
         Fault::Misdirected { .. } => "misdirected write",
         Fault::LostWrite { .. } => "lost write",
+        Fault::LostFile { .. } => "lost file",
         Fault::WallStep { .. } => "wall clock steps",
         Fault::Behind { .. } => "thread falls behind",
         Fault::FrameLost => "frame lost",

@@ -12,17 +12,13 @@
 //! through a requested truncation, unless both the manifest and archived objects were lost. The next id follows the
 //! last record.
 //!
-//! At-rest corruption may truncate the log because it is indistinguishable from a torn write. After a clean close, only
-//! records that share the final bytes with the MARK (the trailing durability marker) may be lost. Otherwise any tail
-//! may be.
+//! At-rest corruption may truncate the log because it is indistinguishable from a torn write. That cannot happen
+//! after a clean close, which records where the log ends unless the disk is full.
 //!
 
 use super::aof_history::{Got, History, Known, Stop};
 use crate::check::aof_record::{Stamp, StepId, decode, encode};
 use std::collections::BTreeMap;
-
-/// Additional bytes at the end of the log that may be lost when the last MARK is corrupted.
-pub const ROT_BYTES: u64 = 64 + 48;
 
 /// The contents read from a reopened log.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +40,8 @@ pub struct Rules {
     pub stop: Stop,
     /// Whether data was corrupted at rest since the last open.
     pub damaged: bool,
-    /// Bytes at the end of the log that may be lost to corruption after a clean close.
-    pub rot_bytes: u64,
+    /// Whether the disk has been full, so that a close may have failed to record the end.
+    pub was_full: bool,
     /// Whether the manifest survived.
     pub manifest_kept: bool,
     /// Whether the archive may have lost or corrupted objects. A lost manifest is rebuilt from them, down to the first
@@ -248,19 +244,8 @@ fn check_durability(history: &History, recovered: &Recovered, rules: Rules) -> R
         Stop::Close => history.next_known(),
     };
     let next = recovered.next_id;
-    if next >= promised {
+    if next >= promised || rules.damaged && (rules.stop != Stop::Close || rules.was_full) {
         return Ok(());
-    }
-
-    if rules.damaged {
-        let end = history.known.values().map(|known| known.lsn).max().unwrap_or(0);
-        // Corrupting even the last byte loses the whole frame. All records in a frame share a timestamp.
-        let first = history.known.get(&next).map(|known| known.ts);
-        let next_frame = history.known.range(next..).find(|(_, known)| Some(known.ts) != first);
-        let lost = next_frame.map_or(0, |(_, known)| end.saturating_sub(known.lsn));
-        if rules.stop != Stop::Close || lost <= rules.rot_bytes {
-            return Ok(());
-        }
     }
 
     let stop = rules.stop;

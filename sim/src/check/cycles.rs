@@ -38,7 +38,8 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     let mut nodes = vec![Node { step: 0, called: 0, returned: Some(0), reads: &[], writes: &[] }];
     for view in history.views.iter().filter(|view| !view.sights.is_empty()) {
         let called = view.called;
-        let returned = Some(view.opened);
+        // A transaction can be ahead of the reads that follow it.
+        let returned = (!view.is_tentative).then_some(view.opened);
         nodes.push(Node { step: view.step, called, returned, reads: &view.sights, writes: &[] });
     }
 

@@ -14,9 +14,8 @@
 //! A value that expires or is removed by a filter may be absent from the earliest time that could happen, and must be
 //! absent once it has certainly expired.
 //!
-//! At-rest corruption may lose the newest [`DAMAGE_COMMITS`] synced commits, because a corrupted log tail looks like a
-//! torn write. What remains must still be an intact prefix. If every commit since the last open may be lost, so may the
-//! newest commits before it.
+//! A corrupted log tail can look like a torn write, so the caller may excuse the commits after some sequence number,
+//! which no surviving frame records as durable. What remains must still be an intact prefix.
 //!
 //! **Tripped by** `aof_ack_before_sync`, `aof_append_after_torn_tail`, `aof_no_crc`, `aof_ignore_sync_error`,
 //! `aof_no_dir_sync_on_roll`, `manifest_not_synced`, `wal_deleted_before_flush_installed`, `table_not_synced`,
@@ -27,9 +26,6 @@ use super::history::{Commit, History, Promise, Stop};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of synced commits that one corrupted sector can turn into a torn tail, given that the smallest record
-/// is 80 bytes.
-pub const DAMAGE_COMMITS: usize = 8;
 /// How many orderings of unacknowledged commits the checker tries before it checks each key separately.
 pub(crate) const ARRANGEMENTS_MAX: usize = 20_000;
 const KEY_ARRANGEMENTS_MAX: usize = 500;
@@ -57,13 +53,14 @@ pub struct Recovered<'a> {
     pub seq: u64,
 }
 
-/// Checks `recovered` against `history` after `stop`, allowing for `damages` corrupted locations.
+/// Checks `recovered` against `history` after `stop`. If there was corruption, `excused_after` is the last sequence
+/// number that it cannot have lost.
 ///
 /// # Errors
 /// Fails if a write is lost, the contents are not a prefix, or they include commits beyond the reported sequence
 /// number.
-pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: usize) -> Result<(), Fault> {
-    check_within(history, recovered, stop, damages, ARRANGEMENTS_MAX).map(drop)
+pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, excused_after: Option<u64>) -> Result<(), Fault> {
+    check_within(history, recovered, stop, excused_after, ARRANGEMENTS_MAX).map(drop)
 }
 
 /// Like [`check`], but tries at most `tries_max` orderings, and reports whether that was enough.
@@ -71,21 +68,21 @@ pub(crate) fn check_within(
     history: &History,
     recovered: Recovered<'_>,
     stop: Stop,
-    damages: usize,
+    excused_after: Option<u64>,
     tries_max: usize,
 ) -> Result<Thoroughness, Fault> {
     let mut acked: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
     acked.sort_by_key(|commit| commit.seqs());
     let unknown: Vec<&Commit> =
         history.commits.iter().filter(|commit| commit.ending == super::history::Ending::Unknown).collect();
-    let survivors = survivors(history, &acked, stop, damages);
+    let survivors = survivors(history, &acked, stop, excused_after);
 
     let place = |survivors: usize, seq_max: u64| {
         let recovered = recovered.content;
         let acked = &acked;
         let (from, to) = history.fading.moments_of_opening();
         // Corruption may also affect the persisted clock.
-        let clock_bounds = (if damages > 0 { 0 } else { from }, to);
+        let clock_bounds = (if excused_after.is_some() { 0 } else { from }, to);
         let mut search = Search {
             history,
             recovered,
@@ -108,10 +105,9 @@ pub(crate) fn check_within(
         return Ok(thoroughness);
     }
 
-    if damages > 0
-        && survivors == 0
+    if excused_after.is_some_and(|seq| seq < history.base_seq)
         && let Some(former) = &history.former
-        && let Ok(thoroughness) = check_within(former, recovered, stop, damages, tries_max)
+        && let Ok(thoroughness) = check_within(former, recovered, stop, excused_after, tries_max)
     {
         return Ok(thoroughness);
     }
@@ -137,30 +133,15 @@ pub(crate) fn check_within(
 }
 
 /// Returns the length of the `acked` prefix that must have survived.
-fn survivors(history: &History, acked: &[&Commit], stop: Stop, damages: usize) -> usize {
+fn survivors(history: &History, acked: &[&Commit], stop: Stop, excused_after: Option<u64>) -> usize {
     let needed = match stop {
         Stop::Close => Promise::None,
         Stop::Process => Promise::Process,
         Stop::Power => Promise::Power,
     };
-    let promised = |commit: &Commit| history.promise(commit) >= needed;
-    if damages == 0 {
-        return acked.iter().rposition(|commit| promised(commit)).map_or(0, |at| at + 1);
-    }
-
-    let is_synced_before = |commit: &Commit, moment| {
-        history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < moment)
-    };
-    // Walk back through non-overlapping synced commits to find how far the corruption can reach.
-    let mut before = u64::MAX;
-    for _ in 0..damages.saturating_mul(DAMAGE_COMMITS) {
-        let earlier = acked.iter().filter(|commit| is_synced_before(commit, before));
-        match earlier.max_by_key(|commit| commit.acknowledged()) {
-            Some(commit) => before = commit.called,
-            None => return 0,
-        }
-    }
-    acked.iter().rposition(|commit| is_synced_before(commit, before)).map_or(0, |at| at + 1)
+    let is_excused = |commit: &Commit| commit.seqs().zip(excused_after).is_some_and(|((_, last), seq)| last > seq);
+    let promised = acked.iter().rposition(|commit| history.promise(commit) >= needed).map_or(0, |at| at + 1);
+    promised.min(acked.partition_point(|commit| !is_excused(commit)))
 }
 
 /// Searches for a way to interleave the unacknowledged commits with `acked`, which is in sequence order.
@@ -367,8 +348,8 @@ mod tests {
         entries.iter().map(|(key, step)| (*key, Stamp::put(*step, 20))).collect()
     }
 
-    fn check(history: &History, content: &Content, stop: Stop, damages: usize) -> Result<(), Fault> {
-        super::check(history, Recovered { content, seq: u64::MAX }, stop, damages)
+    fn check(history: &History, content: &Content, stop: Stop, excused_after: Option<u64>) -> Result<(), Fault> {
+        super::check(history, Recovered { content, seq: u64::MAX }, stop, excused_after)
     }
 
     fn three_writes() -> History {
@@ -386,7 +367,7 @@ mod tests {
             [content(&[]), content(&[(1, 1)]), content(&[(1, 2), (2, 2)]), content(&[(1, 2), (2, 2), (3, 3)])];
         for (stop, first) in [(Stop::Power, 1), (Stop::Process, 2), (Stop::Close, 3)] {
             for (at, prefix) in prefixes.iter().enumerate() {
-                let result = check(&history, prefix, stop, 0);
+                let result = check(&history, prefix, stop, None);
                 assert_eq!(result.is_ok(), at >= first, "{stop:?} {at} {result:?}");
                 assert!(at >= first || matches!(result, Err(Fault::Lost(_))));
             }
@@ -397,7 +378,7 @@ mod tests {
     fn rejects_partial_batches_and_holes() {
         let history = three_writes();
         for wrong in [content(&[(1, 2)]), content(&[(1, 1), (3, 3)]), content(&[(1, 1), (7, 7)])] {
-            assert!(matches!(check(&history, &wrong, Stop::Power, 0), Err(Fault::NotAPrefix(_))), "{wrong:?}");
+            assert!(matches!(check(&history, &wrong, Stop::Power, None), Err(Fault::NotAPrefix(_))), "{wrong:?}");
         }
     }
 
@@ -410,11 +391,11 @@ mod tests {
         put(&mut history, 4, &[2], Promise::Power, Some(3));
         let legal = [content(&[(1, 1), (2, 4)]), content(&[(1, 1), (2, 3), (3, 3)]), content(&[(1, 1), (2, 2)])];
         for content in legal {
-            assert!(check(&history, &content, Stop::Power, 0).is_ok(), "{content:?}");
+            assert!(check(&history, &content, Stop::Power, None).is_ok(), "{content:?}");
         }
         // Step 3 needs two sequence numbers but only one is free before step 4, so it cannot precede step 4.
         let wrong = content(&[(1, 1), (2, 4), (3, 3)]);
-        assert!(matches!(check(&history, &wrong, Stop::Power, 0), Err(Fault::NotAPrefix(_))));
+        assert!(matches!(check(&history, &wrong, Stop::Power, None), Err(Fault::NotAPrefix(_))));
     }
 
     #[test]
@@ -422,7 +403,7 @@ mod tests {
         let mut history = three_writes();
         put(&mut history, 4, &[4], Promise::Power, None);
         let check = |entries: &[(KeyId, u32)]| {
-            check_within(&history, Recovered { content: &content(entries), seq: u64::MAX }, Stop::Power, 0, 0)
+            check_within(&history, Recovered { content: &content(entries), seq: u64::MAX }, Stop::Power, None, 0)
         };
 
         assert_eq!(check(&[(1, 2), (2, 2), (3, 3), (4, 4)]), Ok(Thoroughness::Partial));
@@ -435,15 +416,15 @@ mod tests {
         let called = history.tick();
         history.persists.push((called, Promise::Power));
         put(&mut history, 4, &[4], Promise::None, Some(5));
-        assert!(check(&history, &content(&[(1, 1)]), Stop::Power, 0).is_err());
-        assert!(check(&history, &content(&[(1, 2), (2, 2), (3, 3)]), Stop::Power, 0).is_ok());
+        assert!(check(&history, &content(&[(1, 1)]), Stop::Power, None).is_err());
+        assert!(check(&history, &content(&[(1, 2), (2, 2), (3, 3)]), Stop::Power, None).is_ok());
     }
 
     #[test]
     fn sequence_number_must_cover_recovered_commits() {
         let history = three_writes();
         let content = content(&[(1, 2), (2, 2)]);
-        let at = |seq| super::check(&history, Recovered { content: &content, seq }, Stop::Power, 0);
+        let at = |seq| super::check(&history, Recovered { content: &content, seq }, Stop::Power, None);
         assert!(at(3).is_ok());
         assert!(matches!(at(2), Err(Fault::Behind(_))));
     }
@@ -460,27 +441,20 @@ mod tests {
             history.restart(prefix(20), 20);
         }
 
-        assert!(check(&history, &prefix(19), Stop::Close, 0).is_err());
-        assert!(check(&history, &prefix(19), Stop::Close, 1).is_ok());
-        assert!(check(&history, &prefix(5), Stop::Close, 1).is_err());
-        put(&mut history, 21, &[21], Promise::Power, Some(21));
-        assert!(check(&history, &prefix(19), Stop::Power, 1).is_ok());
-        for step in 22..=40 {
-            put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));
-        }
-        assert!(check(&history, &prefix(19), Stop::Power, 1).is_err());
+        assert!(check(&history, &prefix(19), Stop::Power, None).is_err());
+        assert!(check(&history, &prefix(19), Stop::Power, Some(19)).is_ok());
+        assert!(check(&history, &prefix(18), Stop::Power, Some(19)).is_err());
     }
 
     #[test]
-    fn corruption_may_lose_only_newest_commits() {
+    fn corruption_excuses_only_commits_that_nothing_records_as_durable() {
         let mut history = History::default();
         for step in 1..=40 {
             put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));
         }
         let prefix = |count: u32| content(&(1..=count).map(|step| (step as KeyId, step)).collect::<Vec<_>>());
-        assert!(check(&history, &prefix(39), Stop::Power, 0).is_err());
-        assert!(check(&history, &prefix(39), Stop::Power, 2).is_ok());
-        assert!(check(&history, &prefix(24), Stop::Power, 2).is_ok());
-        assert!(check(&history, &prefix(20), Stop::Power, 2).is_err());
+        assert!(check(&history, &prefix(39), Stop::Power, Some(u64::MAX)).is_err());
+        assert!(check(&history, &prefix(39), Stop::Power, Some(39)).is_ok());
+        assert!(check(&history, &prefix(38), Stop::Power, Some(39)).is_err());
     }
 }

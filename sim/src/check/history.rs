@@ -101,6 +101,8 @@ pub struct View {
     pub seq: Option<u64>,
     /// Whether a separate database instance served the read, so that its expiry clock is unknown.
     pub late: bool,
+    /// Whether an unfinished transaction made the reads, so that they may include commits whose sync is in progress.
+    pub is_tentative: bool,
     /// The reads made through the view.
     pub sights: Vec<Sight>,
 }

@@ -2,7 +2,7 @@
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
-//! | durability oracle | `durability.rs` | `lost-write`, `not-a-prefix` |
+//! | durability oracle | `durability.rs`, `survival.rs`, `witness.rs` | `lost-write`, `not-a-prefix` |
 //! | versioned model | `model.rs` | `wrong-read`, `sequence`, and at the read itself `wrong-bytes`, `cursor`, `iterator-after-error` |
 //! | expiry clock | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/opened.rs` | `keyspaces-apart` |
@@ -91,6 +91,7 @@ pub mod scrub;
 pub mod secrets;
 pub mod serial;
 pub(crate) mod server;
+pub(crate) mod survival;
 pub(crate) mod text;
 pub mod txn_history;
 #[cfg(target_os = "linux")]
@@ -99,6 +100,7 @@ pub mod value;
 #[cfg(target_os = "linux")]
 pub(crate) mod versions;
 pub(crate) mod watches;
+pub(crate) mod witness;
 
 /// Per-run counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //!
 //! **Invariant.** That set is never empty. A view
 //! - contains every commit that was acknowledged before the view was requested, and all commits of an earlier finished
-//!   view;
+//!   view, unless only that one belongs to a transaction;
 //! - contains no commit that was called after the view was open;
 //! - contains each commit wholly or not at all;
 //! - shows exactly the newest contained version of every key in its range, with no duplicates; a version must be absent
@@ -54,14 +54,18 @@ pub fn check(history: &History) -> Result<(), Fault> {
     let mut views: Vec<&View> = history.views.iter().filter(|view| !view.sights.is_empty()).collect();
     views.sort_by_key(|view| view.opened);
 
-    // `(open time, minimum sequence number)` for the views checked so far. Both components are ascending.
-    let mut seen: Vec<(Time, u64)> = Vec::new();
+    // `(open time, minimum sequence number)` for the views checked so far: first those that bind all later views, then
+    // those that bind later transactions. Both components are ascending.
+    let mut bounds: [Vec<(Time, u64)>; 2] = Default::default();
     for view in views {
-        let at = seen.partition_point(|(opened, _)| *opened < view.called);
-        let seq_min = if at == 0 { history.base_seq } else { seen[at - 1].1 };
+        let bounds = &mut bounds[usize::from(view.is_tentative)..];
+        let at = bounds[0].partition_point(|(opened, _)| *opened < view.called);
+        let seq_min = if at == 0 { history.base_seq } else { bounds[0][at - 1].1 };
         let lower_bound = model.check(view, seq_min)?;
-        if lower_bound > seen.last().map_or(history.base_seq, |(_, lower_bound)| *lower_bound) {
-            seen.push((view.opened, lower_bound));
+        for seen in bounds {
+            if lower_bound > seen.last().map_or(history.base_seq, |(_, lower_bound)| *lower_bound) {
+                seen.push((view.opened, lower_bound));
+            }
         }
     }
     Ok(())
@@ -322,7 +326,15 @@ mod tests {
 
     fn view_since(history: &mut History, called: Time, found: &[(KeyId, u32)]) {
         let opened = history.tick();
-        history.views.push(View { step: 99, called, opened, seq: None, late: false, sights: vec![range(0, 9, found)] });
+        history.views.push(View {
+            step: 99,
+            called,
+            opened,
+            seq: None,
+            late: false,
+            is_tentative: false,
+            sights: vec![range(0, 9, found)],
+        });
     }
 
     fn three_commits() -> History {

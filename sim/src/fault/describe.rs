@@ -99,6 +99,7 @@ impl FaultEvent {
             Fault::BitRot { bits, .. } => format!("{bits} bits of a file flip before {at}"),
             Fault::Misdirected { .. } => format!("misdirected write before {at}"),
             Fault::LostWrite { .. } => format!("a synced write is lost before {at}"),
+            Fault::LostFile { .. } => format!("a file is removed or shortened before {at}"),
             Fault::WallStep { micros } => format!("the clock {} at {at}", describe_jump(micros)),
             Fault::Behind { ns } => format!("a thread is delayed by {} at {at}", time(ns)),
             Fault::FrameLost => format!("{at} is lost"),

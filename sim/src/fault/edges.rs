@@ -111,7 +111,7 @@ fn class_bit(fault: Fault) -> u8 {
         Crash { .. } | Outage { .. } => 2,
         SyncFail { .. } | WriteFail { .. } => 3,
         NoSpace { .. } => 4,
-        ReadError { .. } | BitRot { .. } | Misdirected { .. } | LostWrite { .. } => 5,
+        ReadError { .. } | BitRot { .. } | Misdirected { .. } | LostWrite { .. } | LostFile { .. } => 5,
         RemoteDamaged { .. } | RemoteGone | RemoteRot { .. } => 5,
         RemoteFail | RemoteLost | RemoteLate { .. } | RemoteConflict { .. } => 6,
         FrameLost | FrameTwice { .. } | FrameLate { .. } | Cut { .. } => 6,

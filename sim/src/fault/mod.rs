@@ -175,6 +175,12 @@ pub enum Fault {
         /// Decides the sector.
         salt: u64,
     },
+    /// A file is removed or loses its end, as by an operator's mistake or an incomplete copy. Injected at
+    /// [`At::Restart`].
+    LostFile {
+        /// Decides the file, and how much of it is left.
+        salt: u64,
+    },
     /// The wall clock jumps. Injected at [`At::WallRead`].
     WallStep {
         /// The size of the jump in microseconds, negative for a jump backwards.
@@ -327,6 +333,7 @@ impl FaultEvent {
             Fault::BitRot { salt, bits } => (80, salt ^ u64::from(bits)),
             Fault::Misdirected { salt } => (90, salt),
             Fault::LostWrite { salt } => (100, salt),
+            Fault::LostFile { salt } => (105, salt),
             Fault::WallStep { micros } => (110, micros as u64),
             Fault::RemoteFail => (120, 0),
             Fault::RemoteLost => (130, 0),
@@ -402,6 +409,8 @@ pub struct FaultConfig {
     pub misdirected: Rate,
     /// Probability of a lost write, per restart.
     pub lost_write: Rate,
+    /// Probability that a file is removed or shortened, per restart.
+    pub lost_file: Rate,
     /// Probability that a disk operation stalls.
     pub stall: Rate,
     /// The longest stall, in simulated nanoseconds.
@@ -518,6 +527,7 @@ struct Sites {
     bit_rot: u64,
     misdirected: u64,
     lost_write: u64,
+    lost_file: u64,
     stall: u64,
     wall_step: u64,
     latency: u64,
@@ -598,6 +608,7 @@ impl Faults {
                 bit_rot: site("bit rot"),
                 misdirected: site("misdirected"),
                 lost_write: site("lost write"),
+                lost_file: site("lost file"),
                 stall: site("stall"),
                 wall_step: site("wall step"),
                 latency: site("latency"),
@@ -786,6 +797,9 @@ impl Faults {
 
         if self.hits(self.config.lost_write, self.sites.lost_write, restart) {
             faults.push(Fault::LostWrite { salt: salt(self.sites.lost_write) });
+        }
+        if self.hits(self.config.lost_file, self.sites.lost_file, restart) {
+            faults.push(Fault::LostFile { salt: salt(self.sites.lost_file) });
         }
         faults
     }

@@ -6,7 +6,7 @@ use crate::roll;
 impl FaultConfig {
     /// Enables a random subset of fault kinds at random rates. One seed in eight has no faults.
     ///
-    /// This includes at-rest corruption (`bit_rot`, `misdirected`, `lost_write`) and disk failures. A workload that
+    /// This includes at-rest corruption (`bit_rot`, `misdirected`, `lost_write`, `lost_file`) and disk failures. A workload that
     /// cannot check one of these should clear its rate afterwards.
     pub fn swarm(seed: u64) -> FaultConfig {
         let mut site = 0;
@@ -57,6 +57,7 @@ impl FaultConfig {
         config.behind = [Rate(0), Rate(0), Rate::one_in(5000), Rate::one_in(300), Rate::one_in(20)][random(5) as usize];
         config.behind_ns_max = [50_000, 500_000, 5_000_000][random(3) as usize];
         config.low_limits = random(2) == 0;
+        config.lost_file = if random(16) == 0 { Rate::one_in([1, 2, 4][random(3) as usize]) } else { Rate(0) };
         config
     }
 
@@ -72,6 +73,7 @@ impl FaultConfig {
         self.bit_rot = Rate(0);
         self.misdirected = Rate(0);
         self.lost_write = Rate(0);
+        self.lost_file = Rate(0);
         self
     }
 }

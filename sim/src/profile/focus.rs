@@ -94,6 +94,7 @@ impl<Own> Focus<Own> {
                 *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
                 let rate = one_of(seed, [1, 3, 6]);
                 match pick(seed, 2, &CORRUPTIONS) {
+                    _ if roll(seed, "lost file", 0).is_multiple_of(4) => faults.lost_file = rate,
                     CorruptionKind::BitRot => faults.bit_rot = rate,
                     CorruptionKind::MisdirectedWrite => faults.misdirected = rate,
                     CorruptionKind::LostWrite => faults.lost_write = rate,

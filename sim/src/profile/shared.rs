@@ -71,7 +71,9 @@ pub(super) trait Subject: Sized + 'static {
     fn before_last() {}
 
     /// Records how an incarnation ended. Returns the violation unless corruption explains it.
-    fn survived(state: &mut State<Self>, harness: &Harness) -> Option<Violation>;
+    fn survived(_: &mut State<Self>, _: &Harness) -> Option<Violation> {
+        None
+    }
 
     /// Returns whether the workload deliberately corrupted files.
     fn tampered(_state: &State<Self>) -> bool {

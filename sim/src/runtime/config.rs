@@ -154,7 +154,7 @@ pub struct Damage {
     pub offset: u64,
     /// How many bytes may differ.
     pub bytes: u64,
-    /// The kind of corruption: `bit rot`, `misdirected` or `lost write`.
+    /// The kind of corruption: `bit rot`, `misdirected`, `lost write`, `removed` or `shortened`.
     pub what: String,
 }
 

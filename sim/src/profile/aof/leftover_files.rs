@@ -46,7 +46,8 @@ pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
         // This profile creates `manifest.aside` when it tampers with the manifest.
         let known = ["LOCK", "manifest", "manifest.aside"];
         let is_numbered = |name: &str| [".log", ".spare", ".upload"].iter().any(|suffix| name.ends_with(suffix));
-        let is_stray = |name: &&String| !is_numbered(name) && !known.contains(&name.as_str());
+        let marker = names.iter().find(|name| name.starts_with("END-"));
+        let is_stray = |name: &&String| !is_numbered(name) && Some(*name) != marker && !known.contains(&name.as_str());
         if let Some(stray) = names.iter().find(is_stray) {
             shared.fail_unless_damaged("stray-file", format!("{} contains the stray file {stray}", dir.display()));
         }

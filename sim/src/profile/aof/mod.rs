@@ -151,16 +151,6 @@ fn move_files(disk: &impl Disk, files: &[PathBuf], to: &Path) -> std::io::Result
     Ok(())
 }
 
-/// Returns how many contiguous bytes an event corrupts at rest.
-fn damaged_bytes(event: &FaultEvent) -> u64 {
-    match event.fault {
-        Fault::Misdirected { .. } => 512,
-        // A lost write can be of any size.
-        Fault::LostWrite { .. } => 1 << 40,
-        _ => 0,
-    }
-}
-
 /// Returns whether an event may remove archived bytes.
 fn loses_objects(event: &FaultEvent) -> bool {
     matches!(event.fault, Fault::RemoteGone | Fault::RemoteRot { .. })

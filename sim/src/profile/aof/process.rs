@@ -165,12 +165,12 @@ fn check_recovery(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
     let peak = latest(env);
     let fired = env.fired();
     let archive_lost = fired.iter().any(super::loses_objects);
-    let rot_bytes = aof_recovery::ROT_BYTES + fired.iter().map(super::damaged_bytes).max().unwrap_or(0);
+    let was_full = fired.iter().any(|event| matches!(event.fault, crate::Fault::NoSpace { .. }));
     let verdict = shared.with(|state| {
         let first_retained = retained(&state.history, &state.own.limits, peak);
         let manifest_kept = state.own.manifest_kept;
         let stop = state.stop.unwrap_or(Stop::Close);
-        let rules = Rules { stop, damaged: false, rot_bytes, manifest_kept, archive_lost, first_retained };
+        let rules = Rules { stop, damaged: false, was_full, manifest_kept, archive_lost, first_retained };
         state.counts.recoveries += 1;
         let verdict = aof_recovery::check(&state.history, &recovered, rules).or_else(|fault| {
             // Whether a fault corrupted data is known only once the incarnation ends.

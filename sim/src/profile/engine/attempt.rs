@@ -157,7 +157,7 @@ impl<'a> Attempt<'a> {
 
         let begun = shared.tick();
         let txn = caller.opened.engine.transaction(options);
-        let view = shared.view(id, begun, Some(txn.seq().0));
+        let view = shared.tentative_view(id, begun, Some(txn.seq().0));
         let number = shared.with(|state| {
             state.own.transactions.started += 1;
             state.own.transactions.started
@@ -326,7 +326,7 @@ impl<'a> Attempt<'a> {
         let stamp = sight.found.first().map(|(_, stamp)| *stamp);
 
         if reads_latest {
-            self.caller.saw(None, called, [sight.clone()]);
+            shared.saw(shared.tentative_view(self.id, called, None), [sight.clone()]);
             self.accesses.locked.push(LockedRead { called, sight });
         } else {
             self.saw(sight);
@@ -616,10 +616,13 @@ impl<'a> Attempt<'a> {
         shared.edits_returned(&edits);
         match (committed, index) {
             (Ok(info), Some(index)) => {
-                shared.commit_acknowledged(index, info.seq.0);
+                shared.commit_logged(index, info);
                 self.record_reads_at(info.seq.0 - 1);
             }
-            (Ok(info), None) => self.record(TxnEnd::Read { at: shared.tick(), seq: info.seq.0 }),
+            (Ok(info), None) => {
+                self.record(TxnEnd::Read { at: shared.tick(), seq: info.seq.0 });
+                shared.confirm_view(self.view);
+            }
             (Err(error), _) if error.is_retryable() => {
                 if let Some(index) = index {
                     shared.commit_refused(index);

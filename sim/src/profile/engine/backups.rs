@@ -229,7 +229,15 @@ fn record_view(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
         let opened = copy.completed.map_or_else(|| state.history.tick(), |(at, _)| at);
         let sights = vec![Sight { start: 0, end, found: content.into_iter().collect() }];
         let Copy { step, called, .. } = *copy;
-        state.history.views.push(View { step, called, opened, seq: Some(seq), late: true, sights });
+        state.history.views.push(View {
+            step,
+            called,
+            opened,
+            seq: Some(seq),
+            late: true,
+            is_tentative: false,
+            sights,
+        });
     });
 }
 

@@ -104,7 +104,11 @@ impl Caller<'_> {
 
     /// Records the view of a handle that was requested at `called`.
     pub(super) fn held(&self, called: Time, seq: Option<u64>, handle: Handle) -> Held {
-        Held { handle, view: self.shared.view(self.id, called, seq) }
+        let view = match handle {
+            Handle::Transaction(_) => self.shared.tentative_view(self.id, called, seq),
+            _ => self.shared.view(self.id, called, seq),
+        };
+        Held { handle, view }
     }
 
     pub(super) fn snapshot(&self) -> Result<Held> {
@@ -196,7 +200,15 @@ impl Caller<'_> {
         let view = self.shared.with(|state| {
             // Opening skips a failed ingest's sequence numbers, but on a full disk it cannot record that for readers.
             let seq = Some(seq.max(state.history.base_seq));
-            state.history.views.push(View { step, called: 0, opened: Time::MAX, seq, late: true, sights: Vec::new() });
+            state.history.views.push(View {
+                step,
+                called: 0,
+                opened: Time::MAX,
+                seq,
+                late: true,
+                is_tentative: false,
+                sights: Vec::new(),
+            });
             state.history.views.len() - 1
         });
         Ok((instance, view))

@@ -14,7 +14,7 @@ use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
 use crate::check::{format_markers, secrets};
 use crate::profile::shared;
-use crate::{Harness, SimEnv, Violation};
+use crate::{Harness, SimEnv};
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::DiskLimit;
 use std::rc::Rc;
@@ -108,10 +108,6 @@ impl shared::Subject for Subject {
         mistakes::check(env, shared);
         corrupt_blocks::check(env, shared);
         moved::check(env, shared);
-    }
-
-    fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
-        state.own.kept.survived(harness)
     }
 
     fn check_files(harness: &mut Harness, shared: &Shared) {

@@ -1,19 +1,20 @@
 //! Records the clients' calls in the history, and checks it whenever the database has been reopened.
 
 use super::edits::Edits;
+use super::excuses::Excuses;
 use super::op::{Call, Maintenance};
 use super::options::COLD_DIR;
 use super::space::Entries;
 use super::workload::IdleJob;
 use super::{Shared, State};
-use crate::check::durability::{self, Content, Recovered};
+use crate::check::durability::{self, ARRANGEMENTS_MAX, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
 use crate::check::locks::Locks;
 use crate::check::value::{KeyId, Keys, Stamp, StepId, decode};
 use crate::check::watches::{Events, WatchHistory};
-use crate::check::{Counts, bank, cycles, model, scrub, serial};
+use crate::check::{bank, cycles, model, scrub, serial, survival};
 use crate::profile::shared::is_permanent;
-use crate::runtime::env::{check_expiry_clock, is_damaged};
+use crate::runtime::env::check_expiry_clock;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
 use aidb::lsm::{CommitInfo, Engine, Statistics};
@@ -30,8 +31,7 @@ pub(super) const INTERNAL_STEP: StepId = StepId::MAX;
 pub(super) struct DatabaseState {
     /// When the first `Poisoned` error since the last open was returned.
     pub(super) poisoned: Option<Time>,
-    /// A violation, and the number of corrupted locations that would explain it.
-    deferred_violation: Option<(usize, Violation)>,
+    excuses: Excuses,
     /// The number of tables and blob files that the engine last reported.
     tables: u64,
 }
@@ -42,12 +42,6 @@ impl DatabaseState {
         if *error.kind() == ErrorKind::Poisoned && self.poisoned.is_none() {
             self.poisoned = Some(history.tick());
         }
-    }
-
-    /// Takes the deferred violation, unless enough locations were corrupted to explain it.
-    pub(super) fn survived(&mut self, harness: &Harness) -> Option<Violation> {
-        let damages = harness.damage().len();
-        self.deferred_violation.take().filter(|(needed, _)| damages < *needed).map(|(_, violation)| violation)
     }
 }
 
@@ -84,6 +78,7 @@ impl Shared {
         self.with(|state| {
             state.write_failed_at = None;
             state.own.kept.poisoned = None;
+            state.own.kept.excuses.examine(state.stop, self.plan().workload.has_wal());
             state.history.opens(state.stop == Some(Stop::Close));
         });
         let opened = self.retry(env, "open", is_permanent, open);
@@ -146,6 +141,16 @@ impl Shared {
         });
     }
 
+    /// Like [`commit_acknowledged`](Self::commit_acknowledged), for a commit whose position in the WAL is known.
+    pub(super) fn commit_logged(&self, index: usize, info: CommitInfo) {
+        self.commit_acknowledged(index, info.seq.0);
+        self.with(|state| {
+            if !state.own.watches.events.get(&index).is_some_and(Events::is_ingest) {
+                state.own.kept.excuses.note_logged(info);
+            }
+        });
+    }
+
     /// Records that a commit failed. It counts as rejected only if the database was already known to be poisoned when
     /// it started. Otherwise its outcome stays unknown.
     pub(super) fn commit_failed(&self, index: usize, error: &Error) {
@@ -164,7 +169,7 @@ impl Shared {
     /// Records the result of commit `index`. `what` describes it in error messages.
     pub(super) fn committed(&self, what: impl FnOnce() -> String, index: usize, result: aidb::Result<CommitInfo>) {
         match result {
-            Ok(info) => self.commit_acknowledged(index, info.seq.0),
+            Ok(info) => self.commit_logged(index, info),
             Err(error) => {
                 self.record_error(what, &error);
                 self.commit_failed(index, &error);
@@ -194,9 +199,33 @@ impl Shared {
     pub(super) fn view(&self, step: StepId, called: Time, seq: Option<u64>) -> usize {
         self.with(|state| {
             let opened = state.history.tick();
-            state.history.views.push(View { step, called, opened, seq, late: false, sights: Vec::new() });
+            state.history.views.push(View {
+                step,
+                called,
+                opened,
+                seq,
+                late: false,
+                is_tentative: false,
+                sights: Vec::new(),
+            });
             state.history.views.len() - 1
         })
+    }
+
+    /// Like [`view`](Self::view), for reads in a transaction.
+    pub(super) fn tentative_view(&self, step: StepId, called: Time, seq: Option<u64>) -> usize {
+        let view = self.view(step, called, seq);
+        self.with(|state| state.history.views[view].is_tentative = true);
+        view
+    }
+
+    /// Records that the transaction of `view` has committed, so that its reads bind like any others from now on.
+    pub(super) fn confirm_view(&self, view: usize) {
+        self.with(|state| {
+            let history = &mut state.history;
+            let confirmed = View { opened: history.tick(), is_tentative: false, ..history.views[view].clone() };
+            history.views.push(confirmed);
+        });
     }
 
     /// Records reads made through `view`.
@@ -214,18 +243,21 @@ impl Shared {
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
             self.check_transactions(state, &content)?;
-            check_watches(state, visible)?;
+            let excused_after = state.own.kept.excuses.take(visible);
+            check_watches(state, visible, excused_after)?;
             for index in std::mem::take(&mut state.own.synced_later) {
                 state.history.commits[index].promise = Promise::Power;
             }
 
             let recovered = Recovered { content: &content, seq: visible };
-            let has_wal = self.plan().workload.has_wal();
-            let needed = check_recovery(&state.history, recovered, stop, has_wal, &mut state.counts)?;
-            let damages = |deferred: &Option<(usize, Violation)>| deferred.as_ref().map(|(damages, _)| *damages);
-            let kept = &mut state.own.kept;
-            if damages(&kept.deferred_violation) < damages(&needed) {
-                kept.deferred_violation = needed;
+            let history = &state.history;
+            let checked = durability::check_within(history, recovered, stop, excused_after, ARRANGEMENTS_MAX);
+            state.counts.note(checked.map_err(durability_violation)?, history.commits.len());
+            if excused_after.is_none_or(|seq| seq == u64::MAX) {
+                // A separate instance cannot know that the writer's sync has failed.
+                let views = history.views.iter().filter(|view| !view.late || state.sync_failures == 0);
+                let violation = |message| Violation { kind: "lost-write".into(), message };
+                survival::check(history, views, &content).map_err(violation)?;
             }
 
             state.history.restart(content, visible);
@@ -368,38 +400,14 @@ pub(super) fn state_hash(history: &History) -> u64 {
 }
 
 /// Checks what the watchers received, and that the database still has the synced commits among that.
-fn check_watches(state: &mut State, visible: u64) -> Result<(), Violation> {
+fn check_watches(state: &mut State, visible: u64, excused_after: Option<u64>) -> Result<(), Violation> {
     let watches: WatchHistory = std::mem::take(&mut state.own.watches);
     let violation = |message| Violation { kind: "wrong-event".into(), message };
     let durable = watches.check(&state.history.commits).map_err(violation)?;
-    if visible < durable && !is_damaged() {
+    if visible < durable.min(excused_after.unwrap_or(u64::MAX)) {
         return Err(violation(format!("commit {durable} reached a watcher, and was then lost")));
     }
     Ok(())
-}
-
-/// Checks the contents, first assuming no corruption and then progressively more. Returns how many corrupted locations
-/// are needed to explain them, and the violation that applies otherwise.
-fn check_recovery(
-    history: &History,
-    recovered: Recovered<'_>,
-    stop: Stop,
-    has_wal: bool,
-    counts: &mut Counts,
-) -> Result<Option<(usize, Violation)>, Violation> {
-    let mut first_violation = None;
-    for damages in [0, 1, 2, 4, 8] {
-        // Without a WAL, the log whose tail is lost is the MANIFEST, in which one edit holds any number of commits.
-        let reach = if has_wal || damages == 0 { damages } else { usize::MAX };
-        match durability::check_within(history, recovered, stop, reach, durability::ARRANGEMENTS_MAX) {
-            Ok(thoroughness) => {
-                counts.note(thoroughness, history.commits.len());
-                return Ok(first_violation.map(|first_violation| (damages, first_violation)));
-            }
-            Err(fault) => first_violation.get_or_insert(durability_violation(fault)),
-        };
-    }
-    Err(first_violation.expect("every candidate failed the check"))
 }
 
 fn durability_violation(fault: durability::Fault) -> Violation {

@@ -80,7 +80,7 @@ impl Caller<'_> {
         let mut is_acknowledged = false;
         let result = match self.poller.drive(write, polls_max) {
             Some(Ok(Written::At(commit))) => {
-                self.shared.commit_acknowledged(pending.index, commit.seq.0);
+                self.shared.commit_logged(pending.index, commit);
                 is_acknowledged = true;
                 if way == WriteWay::SyncedLater { self.sync_to(&pending, commit) } else { Ok(()) }
             }

@@ -27,6 +27,7 @@ impl Combination {
             bit_rot: self.rate("bit_rot", &[1, 2, 4]),
             misdirected: self.rate("misdirected", &[1, 2, 4]),
             lost_write: self.rate("lost_write", &[1, 2, 4]),
+            lost_file: self.rate("lost_file", &[1, 2, 4]),
             stall: self.rate("stall", &[50, 300, 2000]),
             stall_ns_max: random.pick(&[1_000_000, 100_000_000, 30_000_000_000]),
             wall_step: self.rate("wall_step", &[2, 10, 50, 200]),

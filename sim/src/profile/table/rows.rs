@@ -37,6 +37,7 @@ pub(in crate::profile) const LIBRARY_FAULTS: &[Row] = &[
     ("bit_rot", one_in(14)),
     ("misdirected", one_in(18)),
     ("lost_write", one_in(18)),
+    ("lost_file", one_in(18)),
     ("read_error_sticky_percent", &[0, 50, 100]),
     ("wall_step", one_in(4)),
 ];

@@ -9,6 +9,7 @@ use crate::fault::{Fault, Loss, LossMode};
 use crate::runtime::config::Damage;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::path::Path;
 
 /// The size of a file system block.
 const BLOCK_BYTES: usize = 4096;
@@ -208,6 +209,7 @@ impl DiskState {
                     }
                 }
                 file.evict |= evict;
+                file.sync_failures += 1;
             }
             // The journal writes directory changes in order and never drops any, so the rest stay pending until the
             // next sync.
@@ -245,6 +247,7 @@ impl DiskState {
             Fault::BitRot { salt, bits } => self.flip_bits(&files, &mut Salted::new(salt), bits),
             Fault::Misdirected { salt } => self.misdirect(&files, &mut Salted::new(salt)),
             Fault::LostWrite { salt } => self.lose_write(&files, &mut Salted::new(salt)),
+            Fault::LostFile { salt } => self.lose_file(files, &mut Salted::new(salt)),
             _ => false,
         }
     }
@@ -299,6 +302,35 @@ impl DiskState {
         let Some((path, _)) = files.iter().find(|(_, candidate)| *candidate == inode) else { return false };
         let room = self.durable_bytes(inode).saturating_sub(offset).min(old.len() as u64);
         self.overlay((path, inode), offset, &old[..room as usize], "lost write")
+    }
+
+    /// Removes a file, or cuts it somewhere before its zero padding.
+    fn lose_file(&mut self, mut files: Vec<(String, u32)>, salted: &mut Salted) -> bool {
+        // Favor logs, because nothing in one says where it ends.
+        let is_log = |(path, _): &(String, u32)| path.ends_with(".log") || path.contains("MANIFEST");
+        if files.iter().any(is_log) && salted.below(3) > 0 {
+            files.retain(is_log);
+        }
+        let (path, inode) = files.swap_remove(salted.below(files.len() as u64) as usize);
+        let content = &self.file(inode).cached;
+        let bytes = content.len() as u64;
+        let used_bytes = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
+
+        let (offset, what) = if used_bytes == 0 || salted.below(3) == 0 {
+            let Ok(dir) = self.find(Path::new(&path).parent().expect("a file is in a directory")) else { return false };
+            if self.remove(Path::new(&path)).is_err() {
+                return false;
+            }
+            self.sync(dir, self.seq);
+            (0, "removed")
+        } else {
+            let lost_max = if salted.below(2) == 0 { used_bytes } else { used_bytes.min(SECTOR_BYTES) };
+            let offset = used_bytes - 1 - salted.below(lost_max);
+            self.cut_off(Path::new(&path), offset);
+            (offset, "shortened")
+        };
+        self.damage.push(Damage { path, offset, bytes: bytes - offset, what: what.to_owned() });
+        true
     }
 
     /// Overwrites both the durable and the cached bytes, and records the corruption. Returns false if the durable bytes

@@ -58,6 +58,7 @@ use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Native error codes, so that applications see the same error kinds as on a real disk.
 const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
@@ -129,6 +130,8 @@ pub struct SimFile {
     inode: u32,
     process: Process,
     writable: bool,
+    /// How many of the file's failed syncs this handle has reported, or that came before it was opened.
+    known_sync_failures: AtomicU32,
 }
 
 /// A directory lock on a [`SimDisk`], which is released when this value is dropped or its process dies.
@@ -303,8 +306,8 @@ impl SimDisk {
         SimDisk { process, held: None }
     }
 
-    fn file(&self, inode: u32, writable: bool) -> SimFile {
-        SimFile { inode, process: self.process, writable }
+    fn file(&self, inode: u32, writable: bool, sync_failures: u32) -> SimFile {
+        SimFile { inode, process: self.process, writable, known_sync_failures: AtomicU32::new(sync_failures) }
     }
 
     #[track_caller]
@@ -345,7 +348,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
         if mode == OpenMode::CreateNew {
             let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(&self.resolve(disk, path)?))?;
-            return Ok(self.file(inode, true));
+            return Ok(self.file(inode, true, 0));
         }
         read_only_op(self.process, |world, _| {
             let present_path = self.resolve(&world.disk(self.process).borrow(), path)?;
@@ -353,7 +356,8 @@ impl Disk for SimDisk {
             world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
             let describe = || path.display().to_string();
             world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, describe);
-            Ok(self.file(inode, mode != OpenMode::Read))
+            let sync_failures = world.disk(self.process).borrow_mut().file_mut(inode).sync_failures;
+            Ok(self.file(inode, mode != OpenMode::Read, sync_failures))
         })
     }
 
@@ -607,7 +611,12 @@ impl DiskFile for SimFile {
                 yield_during_sync(world, me);
                 Ok((self.inode, prepared))
             },
-            |world, prepared, mutation| sync_effect(world, prepared, end, mutation, Event::Sync),
+            |world, prepared, mutation| {
+                let synced = sync_effect(world, prepared, end, mutation, Event::Sync);
+                let failures = mutation.disk(world).borrow_mut().file_mut(self.inode).sync_failures;
+                let is_known = self.known_sync_failures.swap(failures, Ordering::Relaxed) == failures;
+                synced.and_then(|()| if is_known { Ok(()) } else { Err(io_error()) })
+            },
         )
     }
 

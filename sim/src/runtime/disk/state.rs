@@ -49,6 +49,8 @@ pub(super) struct FileNode {
     pub(super) evict: bool,
     /// The total size of all successful reads.
     pub(super) read_bytes: u64,
+    /// How many syncs have failed. As on Linux, every handle that is open at the time reports a failure once.
+    pub(super) sync_failures: u32,
 }
 
 impl FileNode {
