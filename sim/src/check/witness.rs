@@ -28,7 +28,7 @@ fn recorded_in_segment(file: &[u8]) -> Option<u64> {
         let lsn = segment.base_lsn + (at - HEADER_BYTES) as u64;
         let header = StoredHeader::decode(&file[at..], &segment, &segment.location(lsn)).ok()?;
         let payload = file.get(at + header.header_bytes()..)?.get(..header.fields.stored_bytes() as usize)?;
-        header.fields.durable(lsn).filter(|_| header.fields.payload_is_good(payload))
+        if header.fields.payload_is_good(payload) { header.fields.durable(lsn) } else { None }
     });
     recorded.chain([segment.base_lsn]).max()
 }

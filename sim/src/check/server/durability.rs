@@ -205,9 +205,10 @@ impl ServerModel {
     /// Under `appendfsync always`, records that the writes to the keys that a command has read must survive.
     fn record_read_guarantee(&mut self, execution: &Execution) {
         let Execution { command, place, depends_on, disk_seq, .. } = execution;
-        let Some(spec) = spec_of(&command.args).filter(|_| self.setting(place.node, "appendfsync") == "always") else {
+        let Some(spec) = spec_of(&command.args) else { return };
+        if self.setting(place.node, "appendfsync") != "always" {
             return;
-        };
+        }
 
         let keys = keys_of(spec, &command.args);
         let local_writes = depends_on.within(&self.copy(*place).own);

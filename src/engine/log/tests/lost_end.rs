@@ -34,7 +34,9 @@ fn missing_segments_at_the_end_are_reported() {
     for (closes, lost) in [(true, 1), (false, 1), (true, u64::MAX), (false, u64::MAX)] {
         let env = TestEnv::default();
         let last = write(&env, closes);
-        (1..=last).rev().take(lost as usize).for_each(|number| env.forget(&path(number)));
+        for number in (1..=last).rev().take(lost as usize) {
+            env.forget(&path(number));
+        }
         assert_reported(&env, last);
     }
 }

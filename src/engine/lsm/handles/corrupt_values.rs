@@ -208,9 +208,9 @@ impl<E: Env> Engine<E> {
         loop {
             let cleared = self.transact(TransactionOptions::default(), |transaction| {
                 let mut keys = losses.keys(&begin, &range.end, keys_max)?;
-                let end = match keys.last().filter(|_| keys.len() == keys_max) {
-                    Some(last) => successor(last).unwrap_or_default(),
-                    None => range.end.clone(),
+                let end = match keys.last() {
+                    Some(last) if keys.len() == keys_max => successor(last).unwrap_or_default(),
+                    _ => range.end.clone(),
                 };
 
                 // An index may be all that still names a row.

@@ -14,11 +14,19 @@ fn open(env: &TestEnv) -> Engine<TestEnv> {
 }
 
 fn fill(db: &Engine<TestEnv>, numbers: std::ops::Range<u64>) {
-    numbers.for_each(|number| db.put(key(number), value(number)).unwrap());
+    for number in numbers {
+        db.put(key(number), value(number)).unwrap();
+    }
 }
 
 fn files(env: &TestEnv, part: &str) -> Vec<PathBuf> {
     env.files().into_iter().filter(|path| path.to_string_lossy().contains(part)).collect()
+}
+
+fn remove(env: &TestEnv, part: &str) {
+    for path in files(env, part) {
+        env.forget(&path);
+    }
 }
 
 #[test]
@@ -51,15 +59,10 @@ fn short_runs_leave_no_tiny_tables() {
 #[test]
 fn a_missing_or_shortened_wal_is_an_error_until_it_is_repaired() {
     let shorten = |env: &TestEnv| env.damage(&files(env, ".log")[0], |content| content.truncate(5000));
-    let mistakes: [&dyn Fn(&TestEnv); 4] = [
-        &|env| files(env, ".log").iter().for_each(|path| env.forget(path)),
-        &|env| files(env, "wal/").iter().for_each(|path| env.forget(path)),
-        &shorten,
-        &|env| {
-            shorten(env);
-            env.forget(&files(env, "END-")[0]);
-        },
-    ];
+    let mistakes: [&dyn Fn(&TestEnv); 4] = [&|env| remove(env, ".log"), &|env| remove(env, "wal/"), &shorten, &|env| {
+        shorten(env);
+        remove(env, "END-");
+    }];
 
     for (number, mistake) in mistakes.into_iter().enumerate() {
         let env = TestEnv::below();
@@ -84,6 +87,6 @@ fn a_checkpoint_knows_that_it_has_a_wal() {
     let db = open(&env);
     fill(&db, 0..10);
     db.checkpoint("/copy").unwrap();
-    files(&env, "/copy/wal/").iter().for_each(|path| env.forget(path));
+    remove(&env, "/copy/wal/");
     assert!(Engine::open_in(env.clone(), "/copy", options()).unwrap_err().is_corruption());
 }

@@ -9,8 +9,7 @@ use crate::lsm::config::merge::Append;
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::handles::ops::repair::{RepairOptions, repair};
 use crate::lsm::{ColdStorage, CompactionStyle, Compression, DB, Engine, Options};
-use crate::typed::{Index, MapDef};
-use crate::{KeyRing, TransactionOptions};
+use crate::{Index, KeyRing, MapDef, TransactionOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -146,7 +145,7 @@ impl Model {
                 }
                 Err(error) => {
                     assert!(error.is_corruption() && self.is_corrupt, "{error}");
-                    assert!(db.multi_get(&[&key]).is_err());
+                    assert!(db.multi_get([&key]).is_err());
                     failing.push(key);
                 }
             }

@@ -48,20 +48,20 @@ fn a_commit_stays_hidden_after_a_failed_sync() {
 
 #[test]
 fn whatever_reveals_a_pending_commit_syncs_it_first() {
-    let reveals: [&dyn Fn(&Engine<TestEnv>); 4] = [
-        &|db| {
+    let reveals: [fn(&Engine<TestEnv>); 4] = [
+        |db| {
             let mut batch = WriteBatch::new();
             batch.put("other", "new");
             db.write_opt(batch, WriteOptions { durability: Some(Durability::Buffered) }).unwrap();
             assert!(db.get("other").unwrap().is_some());
         },
-        &|db| {
+        |db| {
             let transaction = db.transaction(TransactionOptions::default());
             assert_eq!(transaction.get("key").unwrap().unwrap(), b"new");
             transaction.commit().unwrap();
         },
-        &|db| assert!(!db.compare_and_set("key", Some(b"old"), None).unwrap()),
-        &|db| {
+        |db| assert!(!db.compare_and_set("key", Some(b"old"), None).unwrap()),
+        |db| {
             db.persist(Durability::Os).unwrap();
             let view = Engine::open_read_only_in(db.env().clone(), "/db", Options::default()).unwrap();
             assert_eq!(view.get("key").unwrap().unwrap(), b"new");

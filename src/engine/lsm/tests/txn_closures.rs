@@ -12,8 +12,10 @@ fn open() -> DB {
     DB::builder_in_memory().open().unwrap()
 }
 
-/// Every call that takes a closure, as a function that runs its second argument in that closure.
-const CALLS: [fn(&DB, &dyn Fn()); 6] = [
+/// A call that takes a closure, as a function that runs its second argument in that closure.
+type Call = fn(&DB, &dyn Fn());
+
+const CALLS: [Call; 6] = [
     |db, inner| {
         let rolled_back = db.try_transact(|_| {
             inner();

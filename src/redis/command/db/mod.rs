@@ -44,8 +44,7 @@
 //!
 //! | component | owns |
 //! |---|---|
-//! | `LockManager` | locks on keys and on the layout (each database's epoch), watches and blocked clients |
-//! | `UnsyncedKeys` | which keys have writes that a reply must not reveal before a sync |
+//! | `LockManager`, `UnsyncedKeys` | locks on keys and on the layout, watches, blocked clients; keys awaiting a sync |
 //! | `Evictor` | the memory limit, eviction candidates and key access tracking |
 //! | `Following` | whether there is a master, and the term (the period under one master or leader) |
 //! | `Propagator` | the stream to replicas, and the command log |

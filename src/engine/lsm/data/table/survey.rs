@@ -175,7 +175,7 @@ impl<E: Env> Surveyor<'_, E> {
         let key = index.key(at);
         // Unless the separator sorts after all versions of its key, the next block may start with older ones.
         let is_complete = index.covers(at, &key, Tag::seek(SeqNum(0)));
-        self.next_key = successor(&key).filter(|_| is_complete).unwrap_or(key);
+        self.next_key = if is_complete { successor(&key).unwrap_or(key) } else { key };
     }
 
     /// Reads a part of the file and decodes it. Returns `None` if it is corrupt on disk.

@@ -171,7 +171,10 @@ impl<E: Env> Batch<'_, E> {
         let is_tracked = databases.unsynced.begin_write();
         let written = self.write_to_store();
         if is_tracked {
-            databases.unsynced.end_write(self.locks.keys.locks(true).filter(|_| written.is_ok()));
+            if written.is_ok() {
+                databases.unsynced.stamp(self.locks.keys.locks(true));
+            }
+            databases.unsynced.end_write();
         }
 
         match written {

@@ -52,9 +52,8 @@ impl UnsyncedKeys {
         is_enabled
     }
 
-    /// Ends a write that may have changed the keys under `locks`.
-    pub(in crate::command::db) fn end_write(&self, locks: impl Iterator<Item = LockId>) {
-        self.stamp(locks);
+    /// Ends a write that has failed or has been [stamped](Self::stamp).
+    pub(in crate::command::db) fn end_write(&self) {
         self.unstamped.fetch_sub(1, SeqCst);
     }
 
@@ -109,7 +108,8 @@ mod tests {
         let has = |lock: LockId| keys.has_any_of([lock].into_iter());
         let write = |lock: LockId| {
             assert!(keys.begin_write() && keys.has_any());
-            keys.end_write([lock].into_iter());
+            keys.stamp([lock].into_iter());
+            keys.end_write();
         };
         assert!(!keys.begin_write());
         keys.enable(true, false);

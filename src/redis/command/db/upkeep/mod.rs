@@ -78,7 +78,11 @@ impl Upkeep {
 
     /// Returns whether a split value that is measured in bytes has any that are in no chunk.
     pub(in crate::command) fn has_gaps(&self, value: &StoredValue<'_>) -> Result<bool> {
-        let Some((_, size)) = value.header.split.filter(|_| (self.may_be_sparse)(value)) else { return Ok(false) };
+        let Some((_, size)) = value.header.split else { return Ok(false) };
+        if !(self.may_be_sparse)(value) {
+            return Ok(false);
+        }
+
         let mut stored_bytes = 0;
         value.visit_elements(|_, chunk| stored_bytes += chunk.len() as u64)?;
         Ok(stored_bytes < size)

@@ -634,7 +634,7 @@ fn check_table<E: Env>(
             _ => (problem.after.clone(), problem.before.clone()),
         },
         // The entries of a lost range may be older than any in the table.
-        seqs: info.filter(|_| !salvage.has_lost_ranges()).map(|info| (info.seq_min, info.seq_max)),
+        seqs: if salvage.has_lost_ranges() { None } else { info.map(|info| (info.seq_min, info.seq_max)) },
     });
 
     let before = report.lost.len();

@@ -110,7 +110,7 @@ pub(super) fn write<E: Env>(
         next_file: Some(manifest_no + 1),
         last_seq: Some(if log_is_intact { scan.position.seq } else { last_seq }),
         wal_lsn: Some(if log_is_intact { scan.position.lsn } else { Lsn(0) }),
-        wal_end: scan.wal_end.filter(|_| log_is_intact),
+        wal_end: if log_is_intact { scan.wal_end } else { None },
         next_keyspace: Some(scan.next_keyspace),
         clock,
         wall,
