@@ -88,6 +88,8 @@ pub(crate) fn expect_database(dir: &Path, keys: &KeyFile) -> Result<(), String> 
         )
     } else if has("node/CURRENT") {
         format!("{dir_name} belongs to a replicated map node: `aidb verify {dir_name}/node` checks its tables")
+    } else if let Some(node) = ["cluster", "node"].into_iter().find(|node| has(&format!("{node}/raft"))) {
+        format!("{dir_name} belongs to a node that has no CURRENT file: it needs `aidb repair {dir_name}/{node}`")
     } else if has_memory_engine_files(dir) {
         format!("{dir_name} has the RDB or AOF files of an in-memory server: `aidb import` converts them to a database")
     } else if dir.to_str().is_some_and(|dir| is_repository(&StdEnv, dir))

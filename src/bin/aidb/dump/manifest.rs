@@ -1,4 +1,4 @@
-//! Dumps MANIFEST edits, the CURRENT and COLD files, and a backup's parts and logged commits.
+//! Dumps MANIFEST edits, the small metadata files, and a backup's parts and logged commits.
 
 use super::{number, read};
 use crate::aof::dump::operations;
@@ -7,6 +7,7 @@ use aidb::KeyRing;
 use aidb::backup::format as backup;
 use aidb::lsm::cold::format::Mark;
 use aidb::lsm::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader};
+use aidb::lsm::identity::format::{Identity, Owner, decode_owners};
 use aidb::lsm::manifest::format::{TreeEdit, VersionEdit, decode_current, parts, salvaged_key_header};
 use std::path::Path;
 
@@ -28,6 +29,25 @@ pub(super) fn cold(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
         }
         Err(reason) => out.line(&format!("# offset 0: {reason}: {}", escape(bytes))).map(|()| false),
     }
+}
+
+/// Prints the IDENTITY file. Returns false if it is corrupt.
+pub(super) fn identity(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
+    let Some(Identity { id, parent, rollback }) = Identity::decode(bytes) else { return corrupt_text(out, bytes) };
+    out.line(&format!("# database {id:016x}, copied from {parent:016x}, rollback {rollback:016x}")).map(|()| true)
+}
+
+/// Prints the OWNERS file of a backup directory. Returns false if it is corrupt.
+pub(super) fn owners(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
+    let Some(owners) = decode_owners(bytes) else { return corrupt_text(out, bytes) };
+    for Owner { first_backup, id, dir } in owners {
+        out.line(&format!("# from backup {first_backup}: database {id:016x} in {}", escape(dir.as_bytes())))?;
+    }
+    Ok(true)
+}
+
+fn corrupt_text(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
+    out.line(&format!("# offset 0: the file is corrupt: {}", escape(bytes))).map(|()| false)
 }
 
 /// Returns the file's encryption key, or `None` if it has no key header.

@@ -1,4 +1,4 @@
-//! `aidb dump`: prints the exact contents of a table, blob file, WAL segment, MANIFEST, CURRENT, COLD or backup file.
+//! `aidb dump`: prints the exact contents of a table, blob file, WAL segment, MANIFEST, backup file or small metadata file.
 //!
 //! The file type is detected from its first or last bytes, or from its name if those are corrupt. Corrupt regions are
 //! reported with their offset and skipped where the format allows, and the command then exits with an error.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `table` | tables |
 //! | `values` | blob files |
-//! | `manifest` | MANIFEST, CURRENT, COLD, backup manifests and backup logs |
+//! | `manifest` | MANIFEST, CURRENT, COLD, IDENTITY, OWNERS, backup manifests and backup logs |
 
 mod manifest;
 mod table;
@@ -51,6 +51,9 @@ enum Kind {
     Manifest,
     Current,
     Cold,
+    Identity,
+    Owners,
+    EndMarker,
     Backup,
     BackupLog,
     Reserve,
@@ -77,6 +80,11 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Kind::Values => values::print(&mut out, file, number(file)?, keys, limit),
         Kind::Current => manifest::current(&mut out, &read(file)?),
         Kind::Cold => manifest::cold(&mut out, &read(file)?),
+        Kind::Identity => manifest::identity(&mut out, &read(file)?),
+        Kind::Owners => manifest::owners(&mut out, &read(file)?),
+        Kind::EndMarker => {
+            out.line("# the name gives the log's newest segment and its durable position").map(|()| true)
+        }
         Kind::Manifest => manifest::edits(&mut out, file, keys, limit),
         Kind::Backup => manifest::backup(&mut out, file, keys, limit),
         Kind::BackupLog => manifest::backup_log(&mut out, file, keys, limit),
@@ -138,11 +146,14 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
     let by_name = || match name.as_ref() {
         "CURRENT" => Some(Kind::Current),
         "COLD" => Some(Kind::Cold),
+        "IDENTITY" => Some(Kind::Identity),
+        "OWNERS" => Some(Kind::Owners),
         "RESERVE" => Some(Kind::Reserve),
         name if name.ends_with(".sst") => Some(Kind::Table),
         name if name.ends_with(".val") => Some(Kind::Values),
         name if name.starts_with("MANIFEST-") => Some(Kind::Manifest),
         name if name.starts_with("BACKUP-") => Some(Kind::Backup),
+        name if name.starts_with("END-") => Some(Kind::EndMarker),
         _ if is_in(path, "wal") => Some(Kind::Segment),
         _ => None,
     };
