@@ -224,6 +224,32 @@ fn the_next_backup_replaces_a_damaged_file() {
     assert_eq!(content(&restored(&backups, 1).1), content(&db));
 }
 
+#[test]
+fn a_corrupt_backup_does_not_displace_an_intact_one() {
+    let (scratch, backups) = scratch();
+    let options = Options { separated_value_bytes_min: Some(1000), ..Options::default() };
+    let db = DB::open(scratch.path().join("db"), options).unwrap();
+    db.backup(&backups).unwrap();
+    let older = image(&backups);
+    db.put("large", vec![7; 100_000]).unwrap();
+    db.flush().unwrap();
+    db.put("logged", "value").unwrap();
+    db.backup(&backups).unwrap();
+
+    let newer = Vec::from_iter(image(&backups).into_iter().filter(|(path, _)| !older.contains_key(path)));
+    assert_eq!(newer.len(), 4, "a manifest, a table, a blob file and a log");
+    for (path, bytes) in newer {
+        let mut flipped = bytes.clone();
+        flipped[bytes.len() / 2] ^= 1;
+        for damaged in [flipped, bytes[..bytes.len() - 1].to_vec()] {
+            fs::write(&path, damaged).unwrap();
+            assert!(purge(&backups, 1).unwrap_err().is_corruption(), "{}", path.display());
+        }
+        fs::write(&path, bytes).unwrap();
+    }
+    assert_eq!(purge(&backups, 1).unwrap().backups, 1);
+}
+
 fn numbers(backups: &Path) -> Vec<u64> {
     list(backups).unwrap().backups.iter().map(|backup| backup.number).collect()
 }

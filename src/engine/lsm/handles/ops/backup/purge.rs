@@ -1,6 +1,7 @@
 //! [`purge`]: removes old backups and unreferenced files.
 
-use super::format::TableFile;
+use super::create::checksum;
+use super::format::{Outline, TableFile};
 use super::owners::Owners;
 use super::store::Store;
 use crate::base::sorted_map::{SortedMap, SortedSet};
@@ -43,7 +44,8 @@ impl fmt::Display for PurgeReport {
 /// # Errors
 /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `keep` is 0; [`Locked`](crate::ErrorKind::Locked) if
 /// another process changes `dir`. [`Corruption`](crate::ErrorKind::Corruption) if `OWNERS` or the manifest of a kept
-/// backup cannot be read, in which case nothing is removed. After an I/O error the remaining backups are intact.
+/// backup cannot be read, or if the newest backup of a database that has older ones to remove is corrupt. Nothing is
+/// removed then. After an I/O error the remaining backups are intact.
 ///
 /// # Durability
 /// The removal of a backup's manifest is durable before any file of the backup is removed.
@@ -86,8 +88,15 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     let mut tables = SortedSet::new();
     let mut blobs = SortedSet::new();
     let mut logs = SortedSet::new();
+    let mut unchecked_owners: Vec<u64> = old.iter().map(|number| owners.of_backup(*number)).collect();
     for number in &kept {
         let manifest = store.read(*number)?;
+        let owner = owners.of_backup(*number);
+        if unchecked_owners.contains(&owner) {
+            check_intact(&store, *number, &manifest)?;
+            unchecked_owners.retain(|unchecked| *unchecked != owner);
+        }
+
         tables.extend(manifest.tables.iter().map(|table| (table.file_no, table.crc)));
         blobs.extend(manifest.values.iter().map(|file| (file.file_no, file.crc)));
         logs.extend(manifest.log.map(|_| *number));
@@ -106,6 +115,20 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
         env.reached("lsm.backup_purged");
     }
     Ok(report)
+}
+
+/// Checks the files of backup `number`, so that it does not displace the last one that can be restored.
+fn check_intact<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Outline) -> Result<()> {
+    let tables = manifest.tables.iter().map(|file| (store.table_path(file), file.bytes, file.crc));
+    let blobs = manifest.values.iter().map(|file| (store.value_path(file), file.bytes, file.crc));
+    let log = manifest.log.map(|log| (store.log_path(number), log.bytes, log.crc));
+    for (path, bytes, crc) in tables.chain(blobs).chain(log) {
+        if checksum(store.env, &path, bytes)? != crc {
+            let what = format_args!("backup {number} is corrupt, so older ones were kept; make a new one, then purge");
+            return Err(Error::corruption(&path, 0, what));
+        }
+    }
+    Ok(())
 }
 
 /// The files referenced by the remaining backups, as `(file number, checksum)` pairs.
