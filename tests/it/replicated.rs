@@ -84,6 +84,18 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
+fn closing_a_node_records_the_end_of_its_log() {
+    let site = Site::new(78);
+    let db = site.open("data", site.alone()).unwrap();
+    db.put("key", "value").unwrap();
+    db.close().unwrap();
+
+    let names = std::fs::read_dir(site.path("data/node/raft")).unwrap().map(|entry| entry.unwrap().file_name());
+    let marker = names.filter_map(|name| name.into_string().ok()).find(|name| name.starts_with("END-")).unwrap();
+    assert!(!marker.ends_with("-0"), "{marker}");
+}
+
+#[test]
 fn node_follows_its_directory_and_stops_once_that_is_emptied() {
     let site = Site::new(77);
     let db = site.open("data", site.alone()).unwrap();

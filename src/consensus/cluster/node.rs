@@ -456,6 +456,11 @@ impl<E: Env> Node<E> {
         {
             logging::warn!(%error, "the Raft log may still need an old encryption key");
         }
+        if self.failure().is_none()
+            && let Err(error) = self.raft.shared_log().close()
+        {
+            logging::warn!(%error, "failed to record the end of the Raft log");
+        }
         self.engine.close()
     }
 }
