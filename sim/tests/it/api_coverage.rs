@@ -10,20 +10,20 @@ use std::path::Path;
 /// The engine's files and directories that define its handles.
 const API_SOURCES: &str = "lsm/handles lsm/data/batch/mod.rs lsm/versions/db_iter lsm/versions/db_iter.rs typed async_db aof/store aof/cursor";
 /// Types in those files that programs cannot name.
-const INTERNAL_TYPES: &str = "Bounds ExternalMap ExternalRecord MapFormats MapImport MessageCodec Outline PinnedFiles";
+const INTERNAL_TYPES: &str =
+    "Bounds ExternalMap ExternalRecord MapFormats MapImport MessageCodec Outline PinnedFiles TableLosses";
 const WORKLOADS: &str = "engine aof";
 const OPTION_TYPES: &str =
     "Options KeyspaceOptions WriteOptions TransactionOptions RepairOptions AofConfig ArchiveConfig";
 
 /// Names, and the reason why no library workload uses them.
 const EXCLUDED_CALLS: &[(&str, &str)] = &[
-    ("builder_in_memory open_in_memory open_async restore", "they use the real environment"),
+    ("builder_in_memory open_in_memory open_async", "they use the real environment"),
     ("validate", "every open calls it"),
     (
         "memory compatible_with throughput cost compression_level encryption archive build",
         "these builder methods only set options, which the workloads set directly",
     ),
-    ("discard_corrupt_values", "it deletes data that the model expects, so `corrupt_value_scenarios.rs` tests it"),
     ("is_sound", "it summarizes a report, whose problems the workloads check one by one"),
     ("scrub_status", "the server calls it for `INFO`"),
 ];

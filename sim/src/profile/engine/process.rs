@@ -170,6 +170,10 @@ fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     }
 
     let visible = opened.engine.visible_seq().0;
+    let report = opened.engine.recovery_report();
+    if report.replayed_operations > visible.min(report.replayed_bytes) {
+        shared.fail("sequence", format!("the database opened at sequence {visible}, but reports {report:?}"));
+    }
     shared.with(|state| answers::note(state, || format!("opened at {visible} with {content:?}")));
     shared.verify_recovery(content, visible)
 }
