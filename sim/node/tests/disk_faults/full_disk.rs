@@ -47,6 +47,19 @@ fn run_round(client: &mut Client, round: u64) -> Option<String> {
 
 /// Returns the rounds that have taken effect, and asserts that the others have left no trace.
 fn committed_rounds(client: &mut Client) -> Option<Vec<u64>> {
+    if !client.ask("DBSIZE")?.starts_with("-MISCONF") {
+        return read_rounds(client);
+    }
+
+    // Writes that cannot be synced are hidden, so look at them as the manual advises.
+    assert_eq!(client.order("CONFIG GET appendfsync")?, "appendfsync always");
+    client.order("CONFIG SET appendfsync no")?;
+    let rounds = read_rounds(client);
+    client.order("CONFIG SET appendfsync always")?;
+    rounds
+}
+
+fn read_rounds(client: &mut Client) -> Option<Vec<u64>> {
     let list = client.order("LRANGE list 0 -1")?;
     let rounds = Vec::from_iter(list.split_whitespace().map(|round| round.parse().unwrap()));
     assert_eq!(client.order("LRANGE sorted 0 -1")?, list);
