@@ -10,6 +10,7 @@ use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The number of ways in which a whole run tears the sectors of each write.
 const SECTOR_PATTERNS: u64 = 48;
@@ -223,8 +224,56 @@ fn transient_read_error_loses_nothing() {
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn detects_planted_repair_bugs() {
-    // The planted salvage bug is covered by a corpus case instead.
+    // The planted salvage bug is covered by `a_moved_table_survives_a_corrupt_manifest` instead.
     for (bug, _) in REPAIR_PLANTED_BUGS.iter().chain(PLANTED_BUGS).filter(|(bug, _)| bug.starts_with("repair_")) {
         assert!(crash_everywhere(Some(bug)).is_some(), "{bug} was not detected");
+    }
+}
+
+/// Moves a table to a lower level, corrupts a later edit of the MANIFEST, and returns whether a repair keeps the table.
+fn keeps_moved_table(env: &SimEnv) -> Result<bool> {
+    let disk = env.disk();
+    let current_path = Path::new(DIR).join("CURRENT");
+    let read_manifest = || {
+        let mut names = disk.list(Path::new(DIR)).expect("the disk works").into_iter().map(|entry| entry.name);
+        let name = names.find(|name| name.to_string_lossy().starts_with("MANIFEST-")).expect("there is a MANIFEST");
+        let path = Path::new(DIR).join(name);
+        (read_file(disk, &path).expect("the disk works"), path)
+    };
+
+    let db = Engine::open_in(env.clone(), DIR, Options { l0_compaction_files: 1, ..options() })?;
+    db.put("moved", "value")?;
+    db.flush()?;
+    while db.statistics().levels[0].files > 0 {
+        env.sleep(Duration::from_millis(1));
+    }
+    let moved_bytes = read_manifest().0.len();
+    for key in ["x", "y"] {
+        db.put(key, "value")?;
+        db.flush()?;
+    }
+
+    // A close rewrites the MANIFEST, so put back the one that a crash would leave.
+    let (mut bytes, path) = read_manifest();
+    let current = read_file(disk, &current_path).expect("the disk works");
+    db.close()?;
+    disk.remove(&read_manifest().1).expect("the disk works");
+    bytes[moved_bytes + 20] ^= 1;
+    write_file_atomic(disk, &path, &bytes).expect("the disk works");
+    write_file_atomic(disk, &current_path, &current).expect("the disk works");
+
+    assert!(run_repair(env)?.needed);
+    let db = open(env)?;
+    let is_kept = db.get("moved")?.is_some();
+    db.close().map(|()| is_kept)
+}
+
+#[test]
+fn a_moved_table_survives_a_corrupt_manifest() {
+    for bug in [None, Some("salvage_forgets_moved_tables")] {
+        let outcome = run(&with_planted_bug(bug, world(Vec::new())), |harness| {
+            harness.run_process(move |env| assert_eq!(keeps_moved_table(&env).unwrap(), bug.is_none()));
+        });
+        assert_eq!(outcome.violation, None, "{bug:?}");
     }
 }
