@@ -14,7 +14,7 @@
 //! A value that expires or is removed by a filter may be absent from the earliest time that could happen, and must be
 //! absent once it has certainly expired.
 //!
-//! A corrupted log tail can look like a torn write, so the caller may excuse the commits after some sequence number,
+//! A corrupted log tail can look like a torn write, so the caller may exempt the commits after some sequence number,
 //! which no surviving frame records as durable. What remains must still be an intact prefix.
 //!
 //! **Tripped by** `aof_ack_before_sync`, `aof_append_after_torn_tail`, `aof_no_crc`, `aof_ignore_sync_error`,
@@ -53,14 +53,14 @@ pub struct Recovered<'a> {
     pub seq: u64,
 }
 
-/// Checks `recovered` against `history` after `stop`. If there was corruption, `excused_after` is the last sequence
+/// Checks `recovered` against `history` after `stop`. If there was corruption, `exempt_after` is the last sequence
 /// number that it cannot have lost.
 ///
 /// # Errors
 /// Fails if a write is lost, the contents are not a prefix, or they include commits beyond the reported sequence
 /// number.
-pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, excused_after: Option<u64>) -> Result<(), Fault> {
-    check_within(history, recovered, stop, excused_after, ARRANGEMENTS_MAX).map(drop)
+pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, exempt_after: Option<u64>) -> Result<(), Fault> {
+    check_within(history, recovered, stop, exempt_after, ARRANGEMENTS_MAX).map(drop)
 }
 
 /// Like [`check`], but tries at most `tries_max` orderings, and reports whether that was enough.
@@ -68,21 +68,21 @@ pub(crate) fn check_within(
     history: &History,
     recovered: Recovered<'_>,
     stop: Stop,
-    excused_after: Option<u64>,
+    exempt_after: Option<u64>,
     tries_max: usize,
 ) -> Result<Thoroughness, Fault> {
     let mut acked: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
     acked.sort_by_key(|commit| commit.seqs());
     let unknown: Vec<&Commit> =
         history.commits.iter().filter(|commit| commit.ending == super::history::Ending::Unknown).collect();
-    let survivors = survivors(history, &acked, stop, excused_after);
+    let survivors = survivors(history, &acked, stop, exempt_after);
 
     let place = |survivors: usize, seq_max: u64| {
         let recovered = recovered.content;
         let acked = &acked;
         let (from, to) = history.fading.moments_of_opening();
         // Corruption may also affect the persisted clock.
-        let clock_bounds = (if excused_after.is_some() { 0 } else { from }, to);
+        let clock_bounds = (if exempt_after.is_some() { 0 } else { from }, to);
         let mut search = Search {
             history,
             recovered,
@@ -105,9 +105,9 @@ pub(crate) fn check_within(
         return Ok(thoroughness);
     }
 
-    if excused_after.is_some_and(|seq| seq < history.base_seq)
+    if exempt_after.is_some_and(|seq| seq < history.base_seq)
         && let Some(former) = &history.former
-        && let Ok(thoroughness) = check_within(former, recovered, stop, excused_after, tries_max)
+        && let Ok(thoroughness) = check_within(former, recovered, stop, exempt_after, tries_max)
     {
         return Ok(thoroughness);
     }
@@ -133,15 +133,15 @@ pub(crate) fn check_within(
 }
 
 /// Returns the length of the `acked` prefix that must have survived.
-fn survivors(history: &History, acked: &[&Commit], stop: Stop, excused_after: Option<u64>) -> usize {
+fn survivors(history: &History, acked: &[&Commit], stop: Stop, exempt_after: Option<u64>) -> usize {
     let needed = match stop {
         Stop::Close => Promise::None,
         Stop::Process => Promise::Process,
         Stop::Power => Promise::Power,
     };
-    let is_excused = |commit: &Commit| commit.seqs().zip(excused_after).is_some_and(|((_, last), seq)| last > seq);
+    let is_exempt = |commit: &Commit| commit.seqs().zip(exempt_after).is_some_and(|((_, last), seq)| last > seq);
     let promised = acked.iter().rposition(|commit| history.promise(commit) >= needed).map_or(0, |at| at + 1);
-    promised.min(acked.partition_point(|commit| !is_excused(commit)))
+    promised.min(acked.partition_point(|commit| !is_exempt(commit)))
 }
 
 /// Searches for a way to interleave the unacknowledged commits with `acked`, which is in sequence order.
@@ -348,8 +348,8 @@ mod tests {
         entries.iter().map(|(key, step)| (*key, Stamp::put(*step, 20))).collect()
     }
 
-    fn check(history: &History, content: &Content, stop: Stop, excused_after: Option<u64>) -> Result<(), Fault> {
-        super::check(history, Recovered { content, seq: u64::MAX }, stop, excused_after)
+    fn check(history: &History, content: &Content, stop: Stop, exempt_after: Option<u64>) -> Result<(), Fault> {
+        super::check(history, Recovered { content, seq: u64::MAX }, stop, exempt_after)
     }
 
     fn three_writes() -> History {
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn corruption_excuses_only_commits_that_nothing_records_as_durable() {
+    fn corruption_exempts_only_commits_that_nothing_records_as_durable() {
         let mut history = History::default();
         for step in 1..=40 {
             put(&mut history, step, &[step as KeyId], Promise::Power, Some(u64::from(step)));

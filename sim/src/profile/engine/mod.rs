@@ -32,7 +32,7 @@ mod client;
 mod corrupt_blocks;
 mod counter;
 mod edits;
-mod excuses;
+mod exemptions;
 mod generate;
 mod handles;
 mod idle;

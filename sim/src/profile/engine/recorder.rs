@@ -1,7 +1,7 @@
 //! Records the clients' calls in the history, and checks it whenever the database has been reopened.
 
 use super::edits::Edits;
-use super::excuses::Excuses;
+use super::exemptions::Exemptions;
 use super::op::{Call, Maintenance};
 use super::options::COLD_DIR;
 use super::space::Entries;
@@ -31,7 +31,7 @@ pub(super) const INTERNAL_STEP: StepId = StepId::MAX;
 pub(super) struct DatabaseState {
     /// When the first `Poisoned` error since the last open was returned.
     pub(super) poisoned: Option<Time>,
-    excuses: Excuses,
+    exemptions: Exemptions,
     /// The number of tables and blob files that the engine last reported.
     tables: u64,
 }
@@ -78,7 +78,7 @@ impl Shared {
         self.with(|state| {
             state.write_failed_at = None;
             state.own.kept.poisoned = None;
-            state.own.kept.excuses.examine(state.stop, self.plan().workload.has_wal());
+            state.own.kept.exemptions.examine(state.stop, self.plan().workload.has_wal());
             state.history.opens(state.stop == Some(Stop::Close));
         });
         let opened = self.retry(env, "open", is_permanent, open);
@@ -146,7 +146,7 @@ impl Shared {
         self.commit_acknowledged(index, info.seq.0);
         self.with(|state| {
             if !state.own.watches.events.get(&index).is_some_and(Events::is_ingest) {
-                state.own.kept.excuses.note_logged(info);
+                state.own.kept.exemptions.note_logged(info);
             }
         });
     }
@@ -243,17 +243,17 @@ impl Shared {
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
             self.check_transactions(state, &content)?;
-            let excused_after = state.own.kept.excuses.take(visible);
-            check_watches(state, visible, excused_after)?;
+            let exempt_after = state.own.kept.exemptions.take(visible);
+            check_watches(state, visible, exempt_after)?;
             for index in std::mem::take(&mut state.own.synced_later) {
                 state.history.commits[index].promise = Promise::Power;
             }
 
             let recovered = Recovered { content: &content, seq: visible };
             let history = &state.history;
-            let checked = durability::check_within(history, recovered, stop, excused_after, ARRANGEMENTS_MAX);
+            let checked = durability::check_within(history, recovered, stop, exempt_after, ARRANGEMENTS_MAX);
             state.counts.note(checked.map_err(durability_violation)?, history.commits.len());
-            if excused_after.is_none_or(|seq| seq == u64::MAX) {
+            if exempt_after.is_none_or(|seq| seq == u64::MAX) {
                 // A separate instance cannot know that the writer's sync has failed.
                 let views = history.views.iter().filter(|view| !view.late || state.sync_failures == 0);
                 let violation = |message| Violation { kind: "lost-write".into(), message };
@@ -400,11 +400,11 @@ pub(super) fn state_hash(history: &History) -> u64 {
 }
 
 /// Checks what the watchers received, and that the database still has the synced commits among that.
-fn check_watches(state: &mut State, visible: u64, excused_after: Option<u64>) -> Result<(), Violation> {
+fn check_watches(state: &mut State, visible: u64, exempt_after: Option<u64>) -> Result<(), Violation> {
     let watches: WatchHistory = std::mem::take(&mut state.own.watches);
     let violation = |message| Violation { kind: "wrong-event".into(), message };
     let durable = watches.check(&state.history.commits).map_err(violation)?;
-    if visible < durable.min(excused_after.unwrap_or(u64::MAX)) {
+    if visible < durable.min(exempt_after.unwrap_or(u64::MAX)) {
         return Err(violation(format!("commit {durable} reached a watcher, and was then lost")));
     }
     Ok(())

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Tracks the corruption since the database was last verified.
 #[derive(Default)]
-pub(super) struct Excuses {
+pub(super) struct Exemptions {
     /// The WAL position after each acknowledged commit, by its last sequence number. Ingests are not listed, because
     /// their commit record is in the MANIFEST.
     ends: BTreeMap<u64, u64>,
@@ -23,7 +23,7 @@ pub(super) struct Excuses {
     after: Option<u64>,
 }
 
-impl Excuses {
+impl Exemptions {
     pub(super) fn note_logged(&mut self, commit: CommitInfo) {
         self.ends.insert(commit.seq.0, commit.lsn.0);
     }
