@@ -14,6 +14,9 @@ VOLUME /data
 # A config file, flag or AIKV_DIR overrides these defaults. Protected mode rejects remote clients until a password is set.
 ENV AIKV_DEFAULT_DIR=/data AIKV_DEFAULT_BIND=0.0.0.0
 EXPOSE 6379
-# Any reply counts, including NOAUTH and LOADING. Replace this check if a config file or flag changes the port.
-HEALTHCHECK --interval=10s --timeout=8s --start-period=5m CMD redis-cli -p "${AIKV_PORT:-6379}" PING >/dev/null || exit 1
+# Any reply counts, including NOAUTH and LOADING. A TLS-only server may require a client certificate, so it only has to
+# accept a connection. Replace this check if a config file or flag changes the ports.
+HEALTHCHECK --interval=10s --timeout=8s --start-period=5m CMD \
+    if [ "${AIKV_PORT:-0}" = 0 ] && [ "${AIKV_TLS_PORT:-0}" != 0 ]; then bash -c ': </dev/tcp/127.0.0.1/$AIKV_TLS_PORT'; \
+    else redis-cli -p "${AIKV_PORT:-6379}" PING >/dev/null; fi || exit 1
 ENTRYPOINT ["aikv"]

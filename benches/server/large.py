@@ -24,7 +24,7 @@ IDLE_CPU_SECONDS_MAX = 0.1
 
 @contextmanager
 def memory_cgroup(mib: int) -> Iterator[list[str]]:
-    """Creates a cgroup under $AIKV_BENCH_CGROUP, or else under our own, and yields a command that enters it."""
+    """Creates a cgroup under $BENCH_CGROUP, or else under our own, and yields a command that enters it."""
     own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
     if "memory" in own:
         parent = f"/sys/fs/cgroup/memory{own['memory']}"
@@ -32,7 +32,7 @@ def memory_cgroup(mib: int) -> Iterator[list[str]]:
     else:
         parent = f"/sys/fs/cgroup{own['']}"
         limit, swap = "memory.max", "memory.swap.max"
-    group = Path(os.environ.get("AIKV_BENCH_CGROUP", parent), f"aikv-bench-{os.getpid()}")
+    group = Path(os.environ.get("BENCH_CGROUP", parent), f"aikv-bench-{os.getpid()}")
 
     with ExitStack() as stack:
         try:
@@ -44,7 +44,7 @@ def memory_cgroup(mib: int) -> Iterator[list[str]]:
             with suppress(FileNotFoundError), (group / swap).open("r+") as file:
                 file.write("0")
         except OSError as error:
-            remedy = "set AIKV_BENCH_CGROUP to a writable cgroup that delegates the memory controller"
+            remedy = "set BENCH_CGROUP to a writable cgroup that delegates the memory controller"
             raise OSError(f"cannot create a memory cgroup ({error}); {remedy}") from error
         yield ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(group)]
 

@@ -61,9 +61,12 @@ class System:
         return f"{self.name} {number[0] if number else '(unknown version)'}"
 
     def settings(self, tuning: Tuning | None) -> dict[str, Word]:
-        """Translates `tuning` into this server's settings. `None` keeps a disk engine's own defaults."""
+        """Translates `tuning` into this server's settings. `None` keeps a disk engine's own default sizes."""
         if tuning is None:
-            return {} if self.has_tables else self.settings(DEFAULT_TUNING)
+            if not self.has_tables:
+                return self.settings(DEFAULT_TUNING)
+            # Kvrocks does not sync its writes by default.
+            return {"appendfsync": DEFAULT_TUNING.sync} if self.family == "aikv" else {}
         if self.family == "kvrocks":
             return {
                 "workers": len(self.cores),

@@ -124,6 +124,10 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("lua_struct", script::structs),
     #[cfg(feature = "server")]
     ("lua_header", script::header),
+    #[cfg(feature = "server")]
+    ("lua_library", script::library),
+    #[cfg(feature = "server")]
+    ("lua_source", script::source),
     #[cfg(feature = "json")]
     ("backlog", backlog::backlog),
     #[cfg(feature = "json")]

@@ -30,19 +30,16 @@ pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
-pub use crate::command::replica::copy::load_copy_unless_empty;
 pub use crate::persistence::append_only::load::TailPolicy;
-pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, warning_about_other_logs};
+pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, objection_to_other_logs};
 pub use crate::persistence::append_only::snapshots::{is_superseded, snapshots_in};
+pub use crate::repository::dataset::{DATASET_FILE, DatasetRecord, Role, Storage};
 pub use crate::repository::key_rotation::{
     RESTORED_USERS_FILE, Uncovered, is_sealed, rekey_server_files, uncovered_files,
 };
 pub use crate::repository::saved_history::{
     PASSWORD_HISTORY_FILE, format as saved_history_format, join_history, split_history,
 };
-
-/// The restore ID of a master whose answer was missing, malformed or ambiguous.
-pub const UNKNOWN_RESTORE: u64 = crate::replication::psync::UNKNOWN_RESTORE;
 
 /// A Raft term, together with the cluster's ID because a restored cluster counts its terms from the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,7 +74,6 @@ aidb_engine::expose! {
 
     trait HandshakeExt for Handshake {
         fn is_denied(self: &Self) -> bool;
-        fn dataset(self: &Self) -> u64;
     }
 
     trait RepositoryExt<E> for Repository<E> {
@@ -103,7 +99,7 @@ aidb_engine::expose! {
             self: &Self, term: u64, number: u64, master: Option<&(String, u16)>, is_linked: &dyn Fn() -> bool
         ) -> Result<Option<u64>>;
         fn followed(self: &Self) -> Result<Followed>;
-        fn note_followed(self: &Self, term: u64, restore: Option<u64>) -> Result<()>;
+        fn note_followed(self: &Self, term: u64, cluster: Option<u64>) -> Result<()>;
         fn last_order(self: &Self) -> Result<u64>;
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);

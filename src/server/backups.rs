@@ -30,13 +30,14 @@ use crate::server::clients::snapshot_hold::ExportHold;
 use crate::server::cluster::Cluster;
 use crate::server::config::external::keys;
 use crate::server::config::schedule::{Schedule, retention};
+use crate::server::config::setting;
 use crate::server::config::settings::Settings;
-use crate::server::config::{EngineKind, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, Latch, Mutex};
 use crate::server::publisher::Publisher;
 use crate::server::replication::Replication;
 use crate::server::storage::backend::Backend;
+use crate::server::storage::encryption::has_plaintext_tables;
 use crate::server::storage::save::View;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
@@ -112,10 +113,9 @@ impl Backups {
     ) -> Result<Arc<Backups>, ServerError> {
         let config = publisher.notifier.settings.get();
         let target = config.value(setting::BACKUP_TARGET);
-        let needs_keys = !target.is_empty() && config.engine == EngineKind::Aidb;
         Ok(Arc::new(Backups {
             target,
-            keys: if needs_keys { keys(&HostEnv, &config.key_file)? } else { None },
+            keys: keys(&HostEnv, &config.key_file)?,
             settings: publisher.notifier.settings.clone(),
             backend: publisher.backend.clone(),
             cluster: publisher.cluster.clone(),
@@ -372,6 +372,13 @@ impl Backups {
         let resets_target = std::mem::take(&mut self.state.lock().resets_target);
         let config = self.settings.get();
         let cluster = self.cluster.as_ref();
+        let encrypts = self.keys.as_ref().is_some_and(|keys| keys.current() != 0);
+        if encrypts && self.backend.engine().is_some_and(has_plaintext_tables) {
+            return Err(
+                "it would copy tables from before key-file in plaintext: wait for COMPACT; see INFO disk".into()
+            );
+        }
+
         let stopping = self.stopping.clone();
         let is_stopping = move || stopping.is_set();
         let repository = self.open(is_stopping.clone())?;

@@ -1,6 +1,6 @@
 //! [`DataDir`] ties a server process to the data directory that it started with, and notices when that is deleted.
 //!
-//! An engine holds its own directories. The server's other files, such as the backlog, snapshots and `dataset-id`, are
+//! An engine holds its own directories. The server's other files, such as the backlog, snapshots and the dataset record, are
 //! reached through `HostEnv`, so the whole process [shares](Env::share_held_dirs) that hold.
 //!
 //! The cron task checks once a second, so that an idle server reports a deletion too. The memory engine's directory may
@@ -43,11 +43,20 @@ impl Server {
             self.hold_data_dir();
         }
 
+        self.note_protection();
+
         if let Some(engine) = self.backend.engine() {
             return engine.check_files();
         }
         let deletion = self.check_memory_engine_files().err();
         *self.data_dir.deletion.lock() = deletion;
+    }
+
+    /// Records whether the data has a password, so that a restart cannot drop it unnoticed. May block on the disk.
+    pub(crate) fn note_protection(&self) {
+        if self.loading.is_over() {
+            self.backend.dataset.note_protection(|| self.users.default_user().is_protected());
+        }
     }
 
     /// Returns the error that names the deleted directory or file, if there is one. Does no I/O.

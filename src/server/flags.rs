@@ -29,7 +29,7 @@ const SHORT_HELP: &str = "\
 aikv: a Redis-compatible server on AiDb
 
 Usage:   aikv [--config FILE] [--NAME VALUE]...
-Example: aikv --port 6380 --dir /var/lib/aikv --appendfsync always
+Example: aikv --port 6380 --dir /var/lib/aikv --maxmemory 2gb
 
   --config FILE         settings in TOML, or a redis.conf; flags override it
   --port PORT           TCP port [6379]
@@ -37,7 +37,7 @@ Example: aikv --port 6380 --dir /var/lib/aikv --appendfsync always
   --requirepass TEXT    password of the default user
   --dir DIR             data directory [data]
   --engine NAME         storage engine: aidb (on disk) or memory [aidb]
-  --appendfsync WHEN    when to sync writes: always, everysec or no [everysec]
+  --appendfsync WHEN    when to sync writes: always, everysec or no [always]
   --maxmemory SIZE      memory budget or dataset limit, such as 2gb
   --http-port PORT      port for metrics, health checks and a status page
   --cluster-nodes LIST  initial cluster members, as HOST:PORT,...

@@ -86,6 +86,7 @@ use cluster::view::Parts;
 use commands::COMMANDS;
 use config::ineffective::{IneffectiveSetting, ineffective_settings};
 use config::parameters::Parameter;
+use config::security::Confirmation;
 use config::settings::Settings;
 use config::{Config, EngineKind, setting};
 use error::ServerError;
@@ -106,6 +107,7 @@ use resume::kills::RecentKills;
 use resume::subscribers::MovingSubscribers;
 use script::Scripts;
 use storage::backend::Backend;
+use storage::dataset::Dataset;
 use storage::footprint::Footprint;
 use storage::loading::Loading;
 use storage::maxdisk::DiskQuota;
@@ -279,7 +281,8 @@ impl Server {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         storage::budget::prepare_recovery(&config);
         cluster::data_dir_check::check(&config)?;
-        storage::other_engine::check_before_open(&config)?;
+        let dataset = Arc::new(Dataset::open(&config)?);
+        storage::encryption::check_files(&config)?;
         let users = Arc::new(first_users(&config)?);
         let settings = Arc::new(Settings::new(config));
         let scripts = Arc::new(Scripts::new(names.clone()));
@@ -307,8 +310,11 @@ impl Server {
             users.replace(kept);
         }
         users.passwords.lock().check(&config, &users.default_user(), is_shared)?;
+        if !is_shared && !config.value(setting::CLUSTER_IGNORE_USERS) && !users.default_user().is_protected() {
+            dataset.check_open_access(&config)?;
+        }
 
-        let backend = Arc::new(Backend::open(&config, replicated.as_ref(), scripts.clone(), stats.clone())?);
+        let backend = Arc::new(Backend::open(&config, dataset, replicated.as_ref(), scripts.clone(), stats.clone())?);
         let syncer = backend.start_syncer(latency.clone())?;
         let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);
@@ -397,17 +403,19 @@ impl Server {
     /// [`Loading`].
     fn load(self: &Arc<Self>) -> Result<(), ServerError> {
         let config = self.config();
+        let modules = self.backend.databases().module_settings();
+        modules.refuse_omissions(!config.confirms(Confirmation::IncompleteLoad));
         self.backend.load(&config)?;
         let mut progress = |read, all| self.loading.note(read, all);
         self.saves.note_loaded(match config.sources.backup_to_load {
             Some(number) => restore::load(number, &config, &self.backend, &self.loading)?,
             None => save::load_at_start(&self.env, &config, &self.backend, &mut progress)?,
         });
+        modules.refuse_omissions(false);
+
+        let has_log = self.backend.databases().command_log().is_some();
+        self.backend.dataset.begin(&config, has_log, self.users.default_user().is_protected());
         if self.cluster.is_none() {
-            if self.backend.keyspace().iter().all(|(keys, _)| *keys == 0) {
-                storage::other_engine::check_after_empty_load(&config)?;
-            }
-            storage::other_engine::update_marker(&config);
             self.users.passwords.lock().write(&config);
         }
 
@@ -422,8 +430,9 @@ impl Server {
         self.loading.end();
         self.env.reached("server.loaded");
 
-        // Some settings take effect only on loaded data.
-        self.settings.update(|_| {});
+        // Some settings take effect only on loaded data, and `CONFIG REWRITE` must not save a confirmation.
+        self.settings.update(Config::forget_confirmations);
+        storage::encryption::encrypt_old_tables(&self.backend, config, self.stopping.clone());
         Host::spawn("housekeeping", cron::run(self.clone()));
         if self.pressure.is_limited() {
             Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
@@ -579,11 +588,7 @@ impl Server {
 /// Returns the configured users, with any changed password applied.
 fn first_users(config: &Config) -> Result<Users, ServerError> {
     let listed = auth::file::at_start(&COMMANDS, config)?;
-    let keys = match config::external::keys(&HostEnv, &config.key_file) {
-        // The memory engine needs a key only for a history that the disk engine wrote, which then counts as unreadable.
-        Err(_) if config.engine == EngineKind::Memory => None,
-        keys => keys?,
-    };
+    let keys = config::external::keys(&HostEnv, &config.key_file)?;
     let (mut passwords, initial) = HistoryFile::open(config, keys, listed);
     passwords.retire_hidden(&restore::hidden_passwords(&COMMANDS, config));
     let users = Users::new(&COMMANDS, initial);

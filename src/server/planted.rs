@@ -76,6 +76,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_scripts_change_in_exec", "SCRIPT FLUSH or FUNCTION DELETE makes the rest of a running transaction fail"),
     ("server_served_read_untracked", "a served client is not told of later changes in the same pipeline"),
     ("server_settings_unlocked", "concurrent configuration changes undo each other"),
+    ("server_trusts_its_settings", "a start with a forgotten setting serves old data, or needs no password"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
     ("server_read_before_sync", "under appendfsync always, a reply reveals a write that is not synced yet"),
     ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),

@@ -204,7 +204,7 @@ fn a_corrupt_block_in_any_zone_is_discarded_consistently() {
 }
 
 #[test]
-fn a_forced_discard_of_a_block_resyncs_the_replica() {
+fn a_forced_discard_of_a_block_reaches_the_replica_on_request() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let master = Process::start(first.path(), &FLAGS);
     let replica = Process::start(second.path(), &["--replicaof", &format!("127.0.0.1 {}", master.address.port())]);
@@ -219,7 +219,11 @@ fn a_forced_discard_of_a_block_resyncs_the_replica() {
     let lost = lost_names(writer, "CORRUPTION DISCARD FORCE");
     assert!(!lost.is_empty() && lost.iter().all(Option::is_none));
     writer.ask("SET later 1", "+OK\r\n");
-    until_info(&mut replica.connect(), &format!("db0:keys={},", 1001 - lost.len()));
+    let reader = &mut replica.connect();
+    until_info(reader, "or lost its data");
+    reader.ask("DBSIZE", ":1000\r\n");
+    reader.line_after(&format!("REPLICAOF 127.0.0.1 {}", master.address.port()));
+    until_info(reader, &format!("db0:keys={},", 1001 - lost.len()));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn a_replica_rolls_back_to_a_backup_only_on_request() {
 
     let _master = Process::start(&dir.path().join("empty"), &[&["--port", &port], &flags[..]].concat());
     let mut reader = replica.connect();
-    until_info(&mut reader, "the master has restored a backup");
+    until_info(&mut reader, "may have restored a backup");
     reader.ask("DBSIZE", ":41\r\n");
 
     reader.line_after(&format!("REPLICAOF 127.0.0.1 {port}"));
@@ -136,7 +136,7 @@ fn a_replica_rolls_back_to_a_backup_only_on_request() {
 }
 
 #[test]
-fn a_corrupt_master_advises_a_failover_and_its_repair_reaches_the_replica() {
+fn a_corrupt_master_advises_a_failover_and_its_repair_spares_the_replica() {
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
     let (master, replica, port) = master_with_replica(first.path(), second.path(), &[]);
@@ -153,7 +153,13 @@ fn a_corrupt_master_advises_a_failover_and_its_repair_reaches_the_replica() {
     let left = (0..40).filter(|key| client.line_after(&format!("EXISTS {key}")).starts_with(":1")).count();
     assert!(left < 40);
     client.ask("DBSIZE", &format!(":{left}\r\n"));
-    until_info(&mut replica.connect(), &format!("db0:keys={left},"));
+
+    // The replica has the only copy of the other keys.
+    let mut reader = replica.connect();
+    until_info(&mut reader, "may have restored a backup or lost its data");
+    reader.ask("DBSIZE", ":40\r\n");
+    reader.line_after(&format!("REPLICAOF 127.0.0.1 {port}"));
+    until_info(&mut reader, &format!("db0:keys={left},"));
 }
 
 #[test]
@@ -172,7 +178,7 @@ fn an_import_at_the_master_counts_as_a_restore() {
 
     tool(&["import", &file, "--data-dir", &data, "--replace"]).unwrap();
     let _master = Process::start(data.as_ref(), &["--port", &port]);
-    until_info(&mut reader, "the master has restored a backup");
+    until_info(&mut reader, "may have restored a backup");
     reader.ask("DBSIZE", ":41\r\n");
 }
 

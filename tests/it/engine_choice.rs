@@ -63,7 +63,7 @@ fn writes_survive_while_a_toml_file_is_emptied_filled_and_rewritten() {
 fn a_server_that_has_run_in_memory_keeps_its_keys() {
     let dir = WorkDir::new();
     assert_eq!(dir.run(TOML, "--dir .", "SET n 100"), "+OK");
-    assert_eq!(dir.run(COMMENTS, "--engine memory", "INCR n;SAVE"), ":1 +OK");
+    assert_eq!(dir.run(COMMENTS, "--engine memory --confirm storage", "INCR n"), ":1");
     assert_eq!(dir.run(COMMENTS, "", "INCR n"), ":2");
 
     let cache = "--maxmemory 100mb --maxmemory-policy allkeys-lru";
@@ -72,36 +72,33 @@ fn a_server_that_has_run_in_memory_keeps_its_keys() {
 
 #[test]
 fn a_default_engine_never_starts_empty_next_to_the_other_engines_data() {
-    for (persistence, requests) in [("", "INCR n;SAVE"), ("--appendonly yes", "INCR n")] {
+    for (persistence, requests) in [("--appendonly no", "INCR n;SAVE"), ("", "INCR n")] {
         let dir = WorkDir::new();
         dir.run(REDIS, persistence, requests);
-        for flags in ["", "--dir ."] {
+        for flags in ["", "--dir .", "--dir . --engine aidb"] {
             assert!(dir.refusal(TOML, flags).contains("has RDB or AOF files"));
         }
-        assert_eq!(dir.run(TOML, "--dir . --engine aidb", "DBSIZE"), ":0");
+        assert_eq!(dir.run(TOML, "--dir . --confirm storage", "DBSIZE"), ":0");
         assert_eq!(dir.run(TOML, "--dir .", "DBSIZE"), ":0");
     }
 
     let dir = WorkDir::new();
     dir.run(TOML, "--dir .", "INCR n");
-    assert!(dir.refusal(TOML, "").contains("use it with --dir ."));
+    assert!(dir.refusal(TOML, "").contains("use it with --engine aidb --dir ."));
     assert!(dir.refusal(REDIS, "").contains("has disk engine data"));
-    assert_eq!(dir.run(REDIS, "--engine memory", "DBSIZE;SAVE"), ":0 +OK");
-    assert!(dir.refusal(COMMENTS, "").contains("has disk engine data"), "the RDB file has no keys");
+    assert!(dir.refusal(REDIS, "--engine memory").contains("has disk engine data"));
 }
 
 #[test]
-fn an_import_next_to_memory_engine_files_names_the_engine_that_serves_it() {
+fn an_import_is_not_hidden_by_older_memory_engine_files() {
     let dir = WorkDir::new();
-    dir.run(REDIS, "--dbfilename backup", "SET n 100;SAVE");
-    dir.run(REDIS, "", "SET n 0;SAVE");
+    dir.run(REDIS, "--appendonly no --dbfilename backup", "SET n 100;SAVE");
+    dir.run(REDIS, "--appendonly no", "SET n 0;SAVE");
 
     let mut import = Command::new(env!("CARGO_BIN_EXE_aidb"));
     let output = import.args(["import", "backup", "--data-dir", "."]).current_dir(&dir.0).output().unwrap();
-    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--engine aidb"), "{output:?}");
+    assert!(output.status.success(), "{output:?}");
 
-    assert_eq!(dir.run(REDIS, "--logfile server.txt", "INCR n"), ":1");
-    let log = std::fs::read_to_string(dir.0.path().join("server.txt")).unwrap();
-    assert!(log.contains("ignoring the on-disk engine's data"), "{log}");
+    assert!(dir.refusal(REDIS, "--appendonly no").contains("has disk engine data"));
     assert_eq!(dir.run(REDIS, "--engine aidb", "INCR n"), ":101");
 }

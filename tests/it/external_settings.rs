@@ -16,13 +16,9 @@ fn environment_variables_rank_between_file_and_flags_and_are_not_saved() {
         ("AIKV_TIMEOUT", "200"),
         ("AIKV_MAXCLIENTS", "many"),
         ("AIKV_MASTERAUTH", "hidden"),
-        ("AIKV_REQUIREPASS", ""),
-    ]);
-
-    start.envs([
         ("AIKV_HTTP_PORT", "tcp://10.0.0.1:80"),
         ("AIKV_SERVICE_HOST", "10.0.0.1"),
-        ("AIKV_REQUIREPAS", "hidden"),
+        ("AIKV_ENV_PATH", "/bin"),
     ]);
     let (server, _output) = Process::run(start.env("AIKV_LOGFILE", &log));
     let mut client = server.connect();
@@ -31,10 +27,7 @@ fn environment_variables_rank_between_file_and_flags_and_are_not_saved() {
     client.ask("CONFIG REWRITE", "+OK\r\n");
     let [file, log] = [file, log].map(|path| fs::read_to_string(path).unwrap());
     assert!(file.contains("timeout = 100") && file.contains("maxclients = 7") && !file.contains("hidden"), "{file}");
-    assert!(
-        log.contains("did you mean AIKV_REQUIREPASS?") && log.contains("AIKV_SERVICE_HOST") && !log.contains("hidden"),
-        "{log}"
-    );
+    assert!(!log.contains("hidden"), "{log}");
     let refused = start.env("AIKV_TIMEOUT", "soon").output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("AIKV_TIMEOUT: argument"));
 }

@@ -9,7 +9,7 @@ use aidb::command::{Context, Databases, MemoryStore, Replayer, dump};
 use aidb::env::{Env, StdEnv};
 use aidb::persistence::append_only::LogPaths;
 use aidb_command::internal::{
-    TailPolicy, is_superseded, locate_log, replay_log, snapshots_in, warning_about_other_logs,
+    TailPolicy, is_superseded, locate_log, objection_to_other_logs, replay_log, snapshots_in,
 };
 
 use crate::support::request;
@@ -66,7 +66,7 @@ fn a_link_to_one_part_stands_for_the_whole_log() {
 }
 
 #[test]
-fn a_link_gets_the_warning_about_the_logs_next_to_its_target() {
+fn a_link_is_checked_against_the_logs_next_to_its_target() {
     let dir = tempfile::tempdir().expect("a directory");
     let links = tempfile::tempdir().expect("a directory");
     let link = links.path().join("latest.rdb");
@@ -74,10 +74,10 @@ fn a_link_gets_the_warning_about_the_logs_next_to_its_target() {
     fs::write(&target, EMPTY_SNAPSHOT).expect("written");
     std::os::unix::fs::symlink(&target, &link).expect("a link");
 
-    let warning = || warning_about_other_logs(StdEnv.disk(), &link, "appendonlydir");
-    assert_eq!(warning(), None);
+    let objection = || objection_to_other_logs(StdEnv.disk(), &link, "appendonlydir");
+    assert_eq!(objection(), None);
     fs::write(dir.path().join("orders.aof"), encode("SET a 1")).expect("written");
-    assert!(warning().is_some_and(|warning| warning.contains("orders.aof")));
+    assert!(objection().is_some_and(|objection| objection.contains("orders.aof")));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_macros, reason = "the fuzz targets derive `Arbitrary`, which uses a thread-local")]
 
 mod acl;
+mod advisories;
 #[cfg(target_os = "linux")]
 mod any_client;
 mod aof_tool;
@@ -60,6 +61,7 @@ mod replica;
 mod replicated;
 mod restores;
 mod rotation;
+mod safe_defaults;
 mod sessions;
 mod settings;
 mod support;

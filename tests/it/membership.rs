@@ -183,9 +183,20 @@ fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
         until(|| (node.connect().line_after("SET apple red") == "+OK\r\n").then_some(()));
         node
     };
-    let join = || Process::start(&dir.path().join("joined"), &["--port", &ports[1], "--cluster-join", &first]);
-    [found("lost"), join()].into_iter().for_each(Process::kill);
+    let joining = ["--port", &ports[1], "--cluster-join", &first];
+    let join = || Process::start(&dir.path().join("joined"), &joining);
 
+    let alone = found("lost");
+    let refused = command(&dir.path().join("joined"), &joining).output().expect("aikv starts").stderr;
+    assert!(String::from_utf8_lossy(&refused).contains("lists only itself"));
+    alone.kill();
+
+    let seed = addresses[1].to_string();
+    let founder = Process::start(&dir.path().join("lost"), &["--port", &ports[0], "--cluster-join", &seed]);
+    join().kill();
+    founder.kill();
+
+    // Only the command line from before the growth can still bootstrap.
     let second = found("empty");
     let _member = join();
     assert_eq!(second.wait(), Some(1));

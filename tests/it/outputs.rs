@@ -14,7 +14,7 @@ fn file_mode(path: impl AsRef<Path>) -> u32 {
 }
 
 #[test]
-fn data_is_owner_only_and_a_plain_copy_gets_a_warning() {
+fn data_is_owner_only() {
     let dir = tempfile::tempdir().unwrap();
     let [data, keys, log, export] =
         &["data", "keys", "log", "export"].map(|name| format!("{}/{name}", dir.path().display()));
@@ -23,22 +23,24 @@ fn data_is_owner_only_and_a_plain_copy_gets_a_warning() {
         data.as_ref(),
         &["--key-file", keys, "--logfile", log, "--backup-target", &format!("{data}/backups")],
     );
-    for line in &["SET a 1", "SAVE", "BACKUP"] {
+    for line in &["SET a 1", "BACKUP"] {
         server.connect().ask(line, "+OK\r\n");
     }
 
-    server.connect().line_after("BGREWRITEAOF");
     server.terminate();
     for file in image(data.as_ref()).keys() {
         assert_eq!(file_mode(Path::new(data).join(file)), 0o600, "{file:?}");
     }
 
-    assert_eq!(fs::read_to_string(log).unwrap().matches("is not encrypted").count(), 2);
     assert_eq!(file_mode(log), file_mode(keys), "other programs still read the log");
     tool(&["export", export, "--data-dir", data, "--key-file", keys]).unwrap();
     assert_eq!(file_mode(export), 0o600);
-    Process::start(data.as_ref(), &["--key-file", keys, "--data-umask", "027"]).connect().ask("SAVE", "+OK\r\n");
-    assert_eq!(file_mode(format!("{data}/dump.rdb")), 0o640);
+
+    let plain = dir.path().join("plain");
+    for (flags, mode) in [(&[][..], 0o600), (&["--data-umask", "027"], 0o640)] {
+        Process::start(&plain, flags).connect().ask("SAVE", "+OK\r\n");
+        assert_eq!(file_mode(plain.join("dump.rdb")), mode);
+    }
 }
 
 /// Returns a command that runs `program` under a umask.

@@ -40,7 +40,7 @@ fn settings_in_a_pipe_are_read_or_refused() {
     let piped = |flags: &[&str], text: &str| {
         let (reader, mut writer) = std::io::pipe().expect("a pipe");
         writer.write_all(text.as_bytes()).expect("written");
-        let mut command = command(dir.path(), &[&["--bind", "127.0.0.1"], flags].concat());
+        let mut command = command(dir.path(), &[&["--bind", "127.0.0.1", "--engine", "memory"], flags].concat());
         command.stdin(reader);
         command
     };

@@ -215,7 +215,7 @@ fn settings_are_read_and_changed() {
     let mut client = server.connect();
     client.ask(
         "CONFIG GET maxmemory-p* appendfsync",
-        "*4\r\n$11\r\nappendfsync\r\n$8\r\neverysec\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n",
+        "*4\r\n$11\r\nappendfsync\r\n$6\r\nalways\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n",
     );
     client.ask("CONFIG SET maxclients 77 timeout 5", "+OK\r\n");
     client.ask("CONFIG GET maxclients", "*2\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n");

@@ -2,10 +2,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::support::{Process, Raw, command, eventually, request};
 
@@ -138,21 +137,6 @@ fn each_changed_element_counts_for_save_points() {
 }
 
 #[test]
-fn an_ignored_log_is_reported() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = Process::start(dir.path(), &["--engine", "memory", "--appendonly", "yes"]);
-    server.connect().ask("SET balance 250", "+OK\r\n");
-    assert_eq!(server.terminate(), Some(0));
-    let mut left_out =
-        command(dir.path(), MEMORY).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect("aikv starts");
-    let mut line = String::new();
-    let read = BufReader::new(left_out.stderr.take().expect("piped")).read_line(&mut line);
-    left_out.kill().and_then(|()| left_out.wait()).expect("it ends");
-    read.expect("text");
-    assert!(line.contains("is not loaded, since appendonly is no") && line.contains("--appendonly yes"), "{line}");
-}
-
-#[test]
 fn a_corrupt_file_is_reported_and_left_alone() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("dump.rdb");
@@ -206,6 +190,7 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
         std::fs::write(&file, &log).expect("a log");
         let (code, said) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
         assert!(code == Some(status) && said.contains(message), "{said}");
+        std::fs::remove_file(file).expect("removed");
     }
     Process::start(&data, &[]).connect().ask("GET a", "$3\r\nnew\r\n");
 }
@@ -224,7 +209,7 @@ fn an_import_never_passes_over_a_log_in_silence() {
         ("appendonlydir", 1, "several logs (orders.aof.manifest, sessions.aof.manifest)"),
         ("appendonlydir/orders.aof.1.base.rdb", 1, "only one part"),
         ("appendonlydir/orders.aof.manifest", 0, "commands imported"),
-        ("dump.rdb", 0, "may have newer writes"),
+        ("dump.rdb", 1, "may have newer writes"),
     ]
     .into_iter()
     .enumerate()
@@ -358,13 +343,16 @@ fn a_change_of_functions_counts_as_unsaved() {
 }
 
 #[test]
-fn an_import_warns_about_the_member_ttls_of_keydb() {
+fn an_import_skips_the_member_ttls_of_keydb_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let [file, data] = ["keydb.rdb", "data"].map(|name| dir.path().join(name));
     let set = b"REDIS0009\xfe\0\x02\x01s\x01\x01m".as_slice();
     let ttl = b"\xfa\x13keydb-subexpire-key\x01m\xfa\x14keydb-subexpire-when\x011";
     std::fs::write(&file, [set, ttl, b"\xff", &[0; 8]].concat()).unwrap();
 
-    let (code, text) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
-    assert!(code == Some(0) && text.contains("EXPIREMEMBER") && text.contains("members=1"), "{text}");
+    let import = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()];
+    let (code, text) = aidb(&import);
+    assert!(code == Some(1) && text.contains("--allow-incomplete"), "{text}");
+    let (code, text) = aidb(&[&import[..], &["--allow-incomplete".as_ref()]].concat());
+    assert!(code == Some(0) && text.contains("EXPIREMEMBER") && text.contains("count=1"), "{text}");
 }

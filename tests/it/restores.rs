@@ -116,7 +116,8 @@ fn an_empty_server_restores_itself_repeatedly() {
         assert_eq!(site.run(flags, "INCR n;ACL SETUSER app on >word;BACKUP"), ":1 +OK +OK");
         site.lose_volume();
         assert_eq!(site.run(flags, "INCR n;BACKUP;AUTH app word"), ":2 +OK +OK");
-        assert_eq!(tool(&["backup", "list", &site.target]).unwrap().lines().count(), 1);
+        let kept = tool(&["backup", "list", &site.target]).unwrap().lines().count();
+        assert_eq!(kept, 2, "the author of the restored backup may still be running");
         site.lose_volume();
         assert_eq!(site.run(flags, "INCR n;FLUSHALL"), ":3 +OK");
         assert_eq!(site.run(flags, "DBSIZE"), ":0", "deleted keys stay deleted");
@@ -126,7 +127,7 @@ fn an_empty_server_restores_itself_repeatedly() {
 #[test]
 fn a_server_without_files_starts_from_its_newest_backup_or_not_at_all() {
     let site = Site::new();
-    let flags = &format!("{IF_EMPTY} --engine memory");
+    let flags = &format!("{IF_EMPTY} --engine memory --appendonly no");
     site.run("", "INCR n;BACKUP");
     site.lose_volume();
     assert_eq!([(); 2].map(|()| site.run(flags, "INCR n;BACKUP")), [":2 +OK", ":3 +OK"]);

@@ -171,7 +171,7 @@ fn servers_that_share_a_directory_keep_their_own_histories() {
 
     site.write("moved", "user default on >leaked ~* &* +@all\n");
     let refusal = site.refusal(&flags("moved", "fresh"));
-    assert!(refusal.contains("has retired that user's password"), "{refusal}");
+    assert!(refusal.contains("nothing shows which is newer"), "{refusal}");
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn no_file_escapes_a_change_of_the_encryption_key() {
             assert_eq!(site.files_without_key(key_id), [""; 0], "key {key_id}, online: {is_online}");
             site.write_keys(&[key_id]);
         }
-        site.run(&flags, "AUTH word;SAVE");
+        site.run(&flags, "AUTH word;SET a 1");
     }
 }
 

@@ -52,7 +52,7 @@ impl InProcess {
     /// Starts a server on a free port with `settings`, pairs of name and value.
     pub(crate) fn start(settings: &[(&str, &str)]) -> InProcess {
         let mut config = Config::default();
-        for (name, value) in [("port", "0"), ("engine", "memory")].iter().chain(settings) {
+        for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "")].iter().chain(settings) {
             config.set(name, value).expect("a setting that exists");
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -78,7 +78,7 @@ metrics:
   # The labels that your Prometheus uses to select these objects.
   labels: {}
 
-# Any other server settings, such as `appendfsync: always`.
+# Any other server settings, such as `timeout: 300`.
 settings: {}
 
 # On platforms that assign user IDs, such as OpenShift, set `runAsUser` and `fsGroup` to null.
@@ -101,7 +101,8 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 
-# Appended to the server's `env`, `envFrom`, `volumes` and `volumeMounts`.
+# Appended to the server's `env`, `envFrom`, `volumes` and `volumeMounts`. An unknown or empty AIKV_ variable prevents
+# startup.
 extraEnv: []
 extraEnvFrom: []
 extraVolumes: []

@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// The fiber stack size, which matches Rust's default for threads. Pages are committed only when they are used.
-pub const STACK_BYTES: usize = 2 << 20;
+const STACK_BYTES: usize = 2 << 20;
 /// The maximum number of stacks that each OS thread keeps for reuse.
 const STACKS_POOLED_MAX: usize = 256;
 

@@ -13,7 +13,7 @@ fn has_extension(path: &Path, wanted: &str) -> bool {
 }
 
 /// Returns whether `dir` contains RDB or AOF files.
-pub(crate) fn has_memory_engine_files(dir: &Path) -> bool {
+fn has_memory_engine_files(dir: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(dir) else { return false };
     let mut paths = entries.flatten().map(|entry| entry.path());
     paths.any(|path| has_extension(&path, "rdb") || has_extension(&path, "aof") || path.ends_with("appendonlydir"))

@@ -1,6 +1,6 @@
 //! `aidb import` and `aidb export`: convert between a server's data directory and Redis files.
 
-use crate::directory::{has_memory_engine_files, node_in, warn_of_ignored_node};
+use crate::directory::{node_in, warn_of_ignored_node};
 use crate::keys::KeyFile;
 use crate::output::print_line;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -16,9 +16,10 @@ use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
 use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
-use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release, WriteBatch};
-use aidb_command::internal::{check_repair_finished, locate_log, warning_about_other_logs};
+use aidb_command::internal::{
+    DATASET_FILE, DatasetRecord, Storage, check_repair_finished, locate_log, objection_to_other_logs,
+};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -48,12 +49,13 @@ pub(crate) struct Data {
     keys: KeyFile,
 }
 
-/// Writes a new restore ID, so that the server's replicas can tell that its data may be older than theirs.
-fn write_restore_id(dir: &Path) -> Result<(), String> {
-    let (name, content) = restore_mark(&StdEnv);
-    let path = dir.join(name);
-    write_file_atomic(StdEnv.disk(), &path, &content)
-        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+/// Records that the disk engine in `dir` has a new dataset, which keeps the password of the previous one.
+fn record_import(dir: &Path) -> Result<(), String> {
+    let path = dir.join(DATASET_FILE);
+    let previous = DatasetRecord::read(&StdEnv, &path).map_err(|error| error.to_string())?;
+    let is_protected = previous.is_some_and(|previous| previous.is_protected);
+    let record = DatasetRecord::restored(StdEnv.rand_u64(), Storage::Engine, is_protected);
+    record.write(&StdEnv, &path).map_err(|error| error.to_string())
 }
 
 impl Data {
@@ -102,6 +104,10 @@ pub(crate) struct Import {
     /// Skips AOF commands that fail during replay, as Redis does. Without it, such a command is an error.
     #[arg(long)]
     skip_failed: bool,
+    /// Imports what it can from a truncated AOF, a file next to a newer AOF, or one with search indexes, other module
+    /// data or member TTLs. Without it, these are errors.
+    #[arg(long)]
+    allow_incomplete: bool,
     /// The source server's value for this setting, used for Bloom filters that AOF commands create.
     #[arg(long, value_name = "RATE", default_value_t = BloomDefaults::USUAL.error_rate, value_parser = error_rate)]
     bf_error_rate: f64,
@@ -126,15 +132,8 @@ impl Import {
     /// Opens or creates the databases, with the settings of the import.
     fn open(&self) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let (store, databases) = self.data.open(true, self.compatible_with)?;
-        if has_memory_engine_files(&self.data.data_dir) {
-            tracing::warn!(
-                "{} also has RDB or AOF files, which the memory engine would load instead of this import: start the \
-                 server with --engine aidb",
-                self.data.data_dir.display()
-            );
-        }
-
         let settings = databases.module_settings();
+        settings.refuse_omissions(!self.allow_incomplete);
         settings.leave_out(self.leave_out_types.unwrap_or_default());
         settings.set_bloom_defaults(BloomDefaults {
             error_rate: self.bf_error_rate,
@@ -235,11 +234,11 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = while_incomplete(&data.data_dir, || {
-        let loaded = files.load(&StdEnv, paths, true, &mut replayer);
+        let loaded = files.load(&StdEnv, paths, options.allow_incomplete, &mut replayer);
         match &loaded {
             Ok(_) => {
                 forget_replication_stream(store.engine())?;
-                write_restore_id(&data.data_dir)?;
+                record_import(&data.data_dir)?;
             }
             Err(error) => roll_back(&mut replayer, &libraries)
                 .map_err(|why| format!("{error}; failed to roll back the partial import: {why}"))?,
@@ -274,9 +273,10 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     let file = &options.file;
     let log = locate_log(&StdEnv, file).map_err(|error| error.to_string())?;
     if file.is_file()
-        && let Some(warning) = warning_about_other_logs(StdEnv.disk(), file, "appendonlydir")
+        && !options.allow_incomplete
+        && let Some(why) = objection_to_other_logs(StdEnv.disk(), file, "appendonlydir")
     {
-        tracing::warn!("{warning}");
+        return Err(format!("{why}, or pass --allow-incomplete"));
     }
 
     if let Some(paths) = log {
@@ -317,7 +317,7 @@ fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<
 
     let loaded = loaded.map_err(|error| error.to_string())?;
     bar.finish_and_clear();
-    write_restore_id(&data.data_dir)?;
+    record_import(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
     print_line(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
@@ -346,6 +346,14 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     }
 
     let (store, databases) = data.open(false, None)?;
+    let record = DatasetRecord::read(&StdEnv, &data.data_dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+    if record.is_some_and(|record| matches!(record.storage, Storage::Aof | Storage::Rdb | Storage::Both(_))) {
+        let dir = data.data_dir.display();
+        return Err(format!(
+            "{dir} was last written by the memory engine, so its RDB or AOF files have the latest data"
+        ));
+    }
+
     let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
     data.keys.warn_unencrypted(file);

@@ -10,11 +10,10 @@ use aidb::log::sealed::format::seal;
 use aidb::repository::format::BackupManifest;
 use aidb::repository::restore::{
     DUMP_FILE, ORIGIN_FILE, RECORDED_SETTINGS, RestorePlan, SETTINGS_FILE, UNUSED_LINE, USERS_FILE, is_free_name,
-    restore_mark,
 };
 use aidb::repository::{ListedBackup, Repository, is_repository};
 use aidb::{Error, ErrorKind, Result};
-use aidb_command::internal::{PASSWORD_HISTORY_FILE, split_history};
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, PASSWORD_HISTORY_FILE, Storage, split_history};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -106,6 +105,11 @@ pub(crate) fn restore(
     let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
     let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
     let (history, rules) = split_history(&backup.users);
+    if manifest.is_of_memory() && keys.key_file.is_some() {
+        return Err("--key-file: this is a backup of the memory engine, whose files cannot be encrypted".to_owned());
+    }
+
+    let storage = if manifest.is_of_memory() { Storage::Rdb } else { Storage::Engine };
     let mut plan = RestorePlan {
         dir: &StdDisk.absolute(dir),
         dump: manifest.is_of_memory().then(|| settings.get("dbfilename").map_or(DUMP_FILE, String::as_str)),
@@ -113,13 +117,12 @@ pub(crate) fn restore(
             (&users, rules.to_vec()),
             (SETTINGS_FILE, (UNUSED_LINE.to_owned() + &lines).into()),
             (ORIGIN_FILE, origin.into()),
-            restore_mark(&StdEnv),
+            (DATASET_FILE, DatasetRecord::restored(StdEnv.rand_u64(), storage, protects_default_user(rules)).encode()),
         ],
         allows_others: false,
     };
     if let Some(history) = history {
-        let ring = if manifest.is_of_memory() { None } else { keys.ring()? };
-        plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, ring.as_ref(), history)));
+        plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, keys.ring()?.as_ref(), history)));
     }
 
     let expired = with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress))
@@ -129,9 +132,6 @@ pub(crate) fn restore(
         print_stderr(format_args!("aidb: {expired} keys have expired since the backup"));
     }
 
-    if let Some(name) = plan.dump {
-        keys.warn_unencrypted(&dir.join(name));
-    }
     let is_passwordless_default =
         |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_passwordless_default) {
@@ -146,6 +146,15 @@ pub(crate) fn restore(
     }
     let flags: String = settings.iter().map(|(name, value)| format!(" --{name} {}", shell_quote(value))).collect();
     print_line(&format!("serve it with: aikv --dir {}{flags}", shell_quote(&dir.to_string_lossy())))
+}
+
+/// Returns whether an ACL file gives the `default` user a password or restrictions.
+fn protects_default_user(lines: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(lines);
+    let Some(rules) = text.lines().find_map(|line| line.strip_prefix("user default ")) else { return false };
+    let rules: Vec<&str> = rules.split(' ').collect();
+    !["on", "nopass", "~*", "+@all"].iter().all(|rule| rules.contains(rule))
+        || rules.iter().any(|rule| rule.starts_with('-'))
 }
 
 /// Returns the storage settings for the restored directory.

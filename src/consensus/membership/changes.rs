@@ -200,6 +200,10 @@ impl<P: Platform> Membership<P> {
     async fn admit(&self, request: &[u8], received_at: Instant<P>) -> Result<Vec<u8>, Unchanged> {
         let (token, address) =
             read_application(self.links.members().program, request).ok_or_else(Unchanged::not_understood)?;
+        if let Some(service) = self.service() {
+            service.settings().check_growth().map_err(|why| Unchanged::Refused(why.into()))?;
+        }
+
         let candidate = Candidate { token, name: random_name::<P>(), address: address.to_string() };
         let joined = self.change_metadata(Some(received_at), |metadata, _| {
             self.note_addresses(metadata);

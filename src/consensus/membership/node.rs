@@ -86,6 +86,9 @@ impl Place {
             None => (founders()?, 0),
         };
         settings.check_reach(&members)?;
+        if members.len() > 1 {
+            settings.check_growth()?;
+        }
         Ok(Place { members, cluster, has_joined })
     }
 }

@@ -8,6 +8,7 @@ use super::address::{ListedNode, parse_list};
 use super::addresses::NodeAddresses;
 use super::node_list::NodeList;
 use crate::cluster::bus::format::VERSION;
+use crate::failure;
 
 /// The kind of application that a cluster runs. Nodes of different kinds reject each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,6 +134,17 @@ pub trait NodeSettings: Send + Sync + 'static {
 
     /// Returns the node's new address now that `own` is not local, or `None` to keep the old one.
     fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, Failure>;
+
+    /// Checks that this node may have peers. With a list of one it would bootstrap a second cluster after losing its
+    /// disk, because it would not know whom to ask.
+    fn check_growth(&self) -> Result<(), Failure> {
+        let [own] = &self.first_nodes()?[..] else { return Ok(()) };
+        let SettingNames { list, seed, .. } = self.program().names();
+        Err(failure!(
+            "the node {own} lists only itself in {list}, so it would bootstrap a second cluster if it lost its disk: \
+             restart it with at least three nodes in {list}, or with {seed} instead"
+        ))
+    }
 
     /// Returns the configured seed and initial node addresses.
     fn contacts(&self) -> Result<Vec<ListedNode>, Failure> {

@@ -7,6 +7,7 @@
 //!
 //! **A cluster may outgrow its initial node list.** If all the initial nodes lose their disks, their restart looks like
 //! a first bootstrap. The remaining members keep connecting to their addresses, which reveals the existing cluster.
+//! A list of one cannot be outgrown; see [`check_growth`](super::NodeSettings::check_growth).
 //!
 //! | The initial node | Result |
 //! |---|---|

@@ -99,8 +99,8 @@ impl Cluster {
     /// A new cluster starts serving once all of them have started. If they already form a cluster, a node with an empty
     /// directory joins it.
     ///
-    /// A single-node list bootstraps a new cluster whenever its directory is empty. If the cluster will grow later, use
-    /// [`Replicated::bootstrap`](super::Replicated::bootstrap) instead.
+    /// A single-node list bootstraps a new cluster whenever its directory is empty, so such a node admits no others. To
+    /// grow its cluster, open it with a longer list or with [`join`](Self::join).
     pub fn new(own: impl AsRef<str>, nodes: impl IntoIterator<Item: AsRef<str>>) -> Cluster {
         Cluster {
             own: own.as_ref().to_owned(),

@@ -119,9 +119,6 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         Self::yield_now()
     }
 
-    /// Returns the stack size of the calling task.
-    fn stack_bytes() -> usize;
-
     /// Returns the current time on the timer clock.
     fn now() -> Self::Instant;
 

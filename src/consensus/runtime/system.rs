@@ -18,12 +18,9 @@ use super::{ListenOptions, Listener, Network, Runtime, Signal};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
 use aidb_engine::internal::set_read_hook;
 
-/// Name and stack size for runtime threads. Pattern matching in scripts can recurse deeply, and the OS only commits the
-/// pages that are used.
+/// Name and stack size for runtime threads. Scripts can recurse deeply, and the OS commits only the pages in use.
 const THREAD_NAME: &str = "aikv";
 const STACK_BYTES: usize = 16 << 20;
-/// The stack size assumed for runtimes that the embedding application started.
-const STACK_BYTES_DEFAULT: usize = 2 << 20;
 /// How long a task waits for another thread to take over. The wait is bounded because none may be available.
 const HANDOFF_TIMEOUT: Duration = Duration::from_millis(10);
 /// A yield that returns this soon has polled the sockets and found next to nothing to do.
@@ -157,10 +154,6 @@ impl Runtime for Tokio {
         if before.elapsed() < IDLE_YIELD_MAX {
             std::thread::sleep(pause);
         }
-    }
-
-    fn stack_bytes() -> usize {
-        if std::thread::current().name() == Some(THREAD_NAME) { STACK_BYTES } else { STACK_BYTES_DEFAULT }
     }
 
     fn now() -> tokio::time::Instant {

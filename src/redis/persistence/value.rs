@@ -156,6 +156,13 @@ pub struct KeyUse {
 
 /// Receives a snapshot's contents in file order. They should only take effect if the whole snapshot is accepted.
 pub trait Content {
+    /// Reports that the reader is skipping `what`, which has no equivalent here.
+    #[doc(hidden)]
+    fn omitted(&mut self, what: &str) -> PieceResult {
+        aidb_engine::internal::logging::warn!("skipping {what}");
+        Ok(())
+    }
+
     /// Receives an auxiliary field, such as `redis-ver` or `repl-id`. Ignored by default.
     ///
     /// # Errors

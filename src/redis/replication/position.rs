@@ -9,12 +9,13 @@
 //! | `02 FFFFFFFF "p"` | version u8 = 1, offset u64, database u32 that the stream has selected there |
 //! | `02 FFFFFFFF "h"` | version u8 = 1, ID count u8, IDs newest first (20 bytes, end u64), optional master `host port` |
 //! | `02 FFFFFFFF "o"` | version u8 = 1, sequence number u64 of the last `REPLICAOF` applied by this cluster group |
-//! | `02 FFFFFFFF "f"` | version u8 = 1, number u64 of the `REPLICAOF` that permits any resync or 0, optional restore ID u64 |
+//! | `02 FFFFFFFF "f"` | version u8 = 1, number u64 of the `REPLICAOF` that permits any resync or 0, optional master's cluster ID u64 |
 //! | `02 FFFFFFFF "P"` | like `"p"`, for the stream that a cluster sends to its replicas |
 //! | `02 FFFFFFFF "H"` | cluster ID u64, Raft term u64 of the leader that wrote that stream, then like `"h"` |
 //!
 //! Integers are little-endian. The current ID has no end offset yet and stores 0, while all other end offsets are at
-//! least 1. A malformed record means that the dataset belongs to no known stream.
+//! least 1. A malformed record means that the dataset belongs to no known stream. A master whose stream has ended keeps
+//! a history without a position, whose current ID is all zeros, as proof that its data still contains that stream.
 //!
 //! **Invariant:** a dataset at offset `n` is a prefix of this stream if and only if its ID is the current one, or a
 //! previous one that ends at or after `n`. **Checked by** `previous_id_ends_where_next_begins` and
@@ -41,6 +42,8 @@ pub const FORMER_IDS_MAX: usize = 8;
 
 const VERSION: u8 = 1;
 const ID_BYTES: usize = 20;
+/// The current ID of a history whose stream has ended.
+const ENDED: ReplicationId = ReplicationId([0; ID_BYTES]);
 
 /// A replication ID, written as 40 hexadecimal digits in the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +169,17 @@ impl History {
         self.former.retain(|former| former.id != id);
         self.former.truncate(FORMER_IDS_MAX);
         self.id = id;
+    }
+
+    /// Returns the history to keep once a master's stream has ended at `offset`.
+    pub(crate) fn ended(mut self, offset: u64) -> History {
+        self.succeed(ENDED, offset);
+        self
+    }
+
+    /// Returns whether this history comes from [`ended`](Self::ended).
+    pub(crate) fn is_ended(&self) -> bool {
+        self.id == ENDED && self.master.is_none() && !self.former.is_empty()
     }
 
     /// Returns whether stream `id` up to `offset` is a prefix of this stream. For the current ID, the caller must check

@@ -6,13 +6,14 @@
 //! PING                                       +PONG, or an error that asks for a password
 //! AUTH [user] password                       +OK                                           only with a password
 //! REPLCONF listening-port 6380               +OK, or an error, which has no effect
-//! REPLCONF capa eof capa psync2 capa condition   +OK [restore=<number>] [damaged] [dataset=<number>]
-//!     capa dataset                               anything else leaves the restore ID unknown
+//! REPLCONF capa eof capa psync2              +OK [restore=<number>] [damaged]
+//!     capa condition capa ancestry
 //! REPLCONF version 9.0.0                     +OK, or an error, which has no effect
 //! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
 //!                                            +CONTINUE [<id>]               partial resync
-//!                                            +FULLRESYNC <id> <offset>      then empty lines until the snapshot is ready, then one of
+//!                                            +FULLRESYNC <id> <offset> [<former id>=<end>].. [cluster=<number>]
+//!                                                                           then empty lines until the snapshot is ready, then one of
 //!                                            $<bytes>                       a snapshot of this length, then the stream
 //!                                            $EOF:<40 bytes>                a snapshot, these 40 bytes, then the stream
 //! ```
@@ -24,6 +25,7 @@
 //!
 //! Source: `syncWithMaster` and `readSyncBulkPayload` in `replication.c` of Redis 7.0.
 
+use super::position::{FORMER_IDS_MAX, FormerId, ReplicationId};
 use crate::persistence::append_only::format::put_command;
 
 /// Maximum length of a line from the master. Error replies are the longest.
@@ -33,8 +35,6 @@ const LINE_BYTES_MAX: usize = 4 << 10;
 const VALKEY_VERSION: &str = "9.0.0";
 /// Length of a replication ID, and of the EOF marker after a snapshot.
 pub const ID_BYTES: usize = 40;
-/// The restore ID of a master whose answer was missing, malformed or ambiguous.
-pub(crate) const UNKNOWN_RESTORE: u64 = u64::MAX;
 
 /// The parameters that a replica sends to its master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,45 +53,39 @@ pub struct Greeting {
     pub promotes: bool,
 }
 
-/// The dataset status that a master reports to a replica. Only `aikv` reports it, and the default applies to other
-/// servers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What a master reports about the past of its snapshot, so that a replica can tell whether that contains its own
+/// data. Only `aikv` reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
-pub struct MasterCondition {
-    /// ID of the last backup restore in the dataset's history, 0 for none, or `u64::MAX` if it is unknown.
-    pub restore: u64,
-    /// The master has corrupt files, so a full resync may abort.
-    pub is_damaged: bool,
+pub struct Ancestry {
+    /// The streams that the snapshot contains, each up to its end.
+    pub former: Vec<FormerId>,
+    /// The master's ID if it is a cluster, which never loses a write that it has sent. Otherwise 0.
+    pub cluster: u64,
 }
 
-impl MasterCondition {
-    /// The capability that a replica announces to request this status.
-    pub const CAPABILITY: &str = "condition";
+impl Ancestry {
+    /// The capability that a replica announces to request this.
+    pub const CAPABILITY: &str = "ancestry";
 
-    /// Returns the reply text that reports this status.
-    pub fn reply(self) -> String {
-        let restore = if self.restore == 0 { String::new() } else { format!(" restore={:016x}", self.restore) };
-        format!("OK{restore}{}", if self.is_damaged { " damaged" } else { "" })
+    /// Returns the words to append to a `FULLRESYNC` reply, each after a space.
+    pub fn words(&self) -> String {
+        let former = self.former.iter().map(|FormerId { id, end }| format!(" {id}={end}"));
+        former.chain((self.cluster != 0).then(|| format!(" cluster={}", self.cluster))).collect()
     }
 
-    /// Parses the reply to the `REPLCONF` that asks for the status. Returns it with the dataset ID, or 0.
-    fn parse(line: &[u8]) -> (MasterCondition, u64) {
-        let line = String::from_utf8_lossy(line);
-        let (line, dataset) = split_id(&line, " dataset=");
-        let undamaged = line.strip_suffix(" damaged");
-        let restore = match split_id(undamaged.unwrap_or(line), " restore=") {
-            ("+OK", restore) => restore,
-            _ => UNKNOWN_RESTORE,
-        };
-        (MasterCondition { restore, is_damaged: undamaged.is_some() }, dataset)
+    fn parse(words: &[&[u8]]) -> Option<Ancestry> {
+        let mut ancestry = Ancestry::default();
+        for word in words {
+            let (name, number) = str::from_utf8(word).ok()?.split_once('=')?;
+            let number = parse_number(number.as_bytes()).filter(|number| *number > 0)?;
+            match name {
+                "cluster" => ancestry.cluster = number,
+                _ => ancestry.former.push(FormerId { id: ReplicationId::parse(name.as_bytes())?, end: number }),
+            }
+        }
+        (ancestry.former.len() <= FORMER_IDS_MAX).then_some(ancestry)
     }
-}
-
-/// Splits a field with 16 hexadecimal digits off the end of `text`. The ID is 0 if there is no such field.
-fn split_id<'t>(text: &'t str, name: &str) -> (&'t str, u64) {
-    let is_id = |digits: &str| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let field = text.rsplit_once(name).filter(|(_, digits)| is_id(digits));
-    field.and_then(|(rest, digits)| Some((rest, u64::from_str_radix(digits, 16).ok()?))).unwrap_or((text, 0))
 }
 
 /// How the master delimits the snapshot.
@@ -141,8 +135,8 @@ pub struct Handshake {
     greeting: Greeting,
     output: Vec<u8>,
     expected: ExpectedReply,
-    condition: MasterCondition,
-    dataset: u64,
+    is_damaged: bool,
+    ancestry: Ancestry,
     is_denied: bool,
 }
 
@@ -151,19 +145,20 @@ impl Handshake {
     pub fn new(greeting: Greeting) -> Handshake {
         let mut output = Vec::new();
         put_command(&mut output, &["PING"]);
-        let condition = MasterCondition::default();
-        Handshake { greeting, output, expected: ExpectedReply::Pong, condition, dataset: 0, is_denied: false }
+        let ancestry = Ancestry::default();
+        Handshake { greeting, output, expected: ExpectedReply::Pong, is_damaged: false, ancestry, is_denied: false }
     }
 
-    /// Returns the status reported by the master.
+    /// Returns whether the master has reported corrupt files, which may abort a full resync.
     #[doc(hidden)]
-    pub fn condition(&self) -> MasterCondition {
-        self.condition
+    pub fn is_damaged(&self) -> bool {
+        self.is_damaged
     }
 
-    /// Returns the ID of the master's dataset, or 0 if it has reported none.
-    pub(crate) fn dataset(&self) -> u64 {
-        self.dataset
+    /// Returns what the master has reported about the past of its snapshot.
+    #[doc(hidden)]
+    pub fn ancestry(&self) -> &Ancestry {
+        &self.ancestry
     }
 
     /// Takes the bytes that are waiting to be sent to the master.
@@ -221,7 +216,7 @@ impl Handshake {
                 *remaining -= 1;
                 // The capabilities are followed by the version, and by the address if there is one.
                 if *remaining == 1 + usize::from(!self.greeting.address.is_empty()) {
-                    (self.condition, self.dataset) = MasterCondition::parse(line);
+                    self.is_damaged = line.starts_with(b"+") && line.ends_with(b" damaged");
                 }
                 if *remaining == 0 {
                     self.send_psync();
@@ -269,7 +264,7 @@ impl Handshake {
         put_command(&mut self.output, &["REPLCONF", "listening-port", &port.to_string()]);
         put_command(
             &mut self.output,
-            &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", MasterCondition::CAPABILITY, "capa", "dataset"],
+            &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "condition", "capa", Ancestry::CAPABILITY],
         );
         put_command(&mut self.output, &["REPLCONF", "version", VALKEY_VERSION]);
         if address.is_empty() {
@@ -295,7 +290,8 @@ impl Handshake {
                 let id = parse_id(id).ok_or_else(|| unexpected(line))?;
                 Ok(Some(Outcome::Continue { id: Some(id) }))
             }
-            [b"+FULLRESYNC", id, offset] => {
+            [b"+FULLRESYNC", id, offset, ref ancestry @ ..] => {
+                self.ancestry = Ancestry::parse(ancestry).ok_or_else(|| unexpected(line))?;
                 let (id, offset) = parse_id(id).zip(parse_number(offset)).ok_or_else(|| unexpected(line))?;
                 self.expected = ExpectedReply::Snapshot { id, offset };
                 Ok(None)
@@ -379,7 +375,7 @@ mod tests {
             greeting,
             &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &marker],
         );
-        let requests = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition capa dataset ; \
+        let requests = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition capa ancestry ; \
             REPLCONF version 9.0.0 ; PSYNC ? -1";
         assert_eq!(sent, requests);
         let end = SnapshotEnd::Before(ID.as_bytes().try_into().unwrap());
@@ -406,27 +402,17 @@ mod tests {
     }
 
     #[test]
-    fn parses_master_condition_from_replconf_reply() {
-        for condition in [MasterCondition::default(), MasterCondition { restore: 0xab, is_damaged: true }] {
-            for (field, dataset) in [("", 0), (" dataset=00000000000000cd", 0xcd)] {
-                let mut handshake = Handshake::new(Greeting::default());
-                let replies = format!("+PONG\r\n+OK\r\n+{}{field}\r\n-ERR damaged\r\n", condition.reply());
-                handshake.receive(replies.as_bytes()).unwrap();
-                assert_eq!((handshake.condition(), handshake.dataset()), (condition, dataset));
-            }
-        }
-    }
-
-    #[test]
-    fn an_unreadable_condition_is_unknown() {
-        let id = "restore=00000000000000ab";
-        let twice = format!("+OK {id} {id}");
-        for reply in ["-NOPERM no", "-LOADING soon", "+", "+OK restore=", "+OK restore=0", "+OK other", &twice] {
-            for address in ["", "10.0.0.7"] {
-                let mut handshake = Handshake::new(Greeting { address: address.to_owned(), ..Greeting::default() });
-                handshake.receive(format!("+PONG\r\n+OK\r\n{reply}\r\n+OK {id}\r\n").as_bytes()).unwrap();
-                assert_eq!(handshake.condition().restore, UNKNOWN_RESTORE, "{reply}");
-            }
+    fn the_master_reports_corruption_and_the_ancestry_of_its_snapshot() {
+        let former = vec![FormerId { id: ReplicationId([7; 20]), end: 9 }; 2];
+        for (condition, is_damaged, ancestry) in [
+            ("+OK", false, Ancestry::default()),
+            ("-ERR damaged", false, Ancestry { former: Vec::new(), cluster: 5 }),
+            ("+OK restore=00000000000000ab damaged", true, Ancestry { former, cluster: 0 }),
+        ] {
+            let mut handshake = Handshake::new(Greeting::default());
+            let replies = format!("+PONG\r\n+OK\r\n{condition}\r\n+OK\r\n+FULLRESYNC {ID} 9{}\r\n", ancestry.words());
+            handshake.receive(replies.as_bytes()).unwrap();
+            assert_eq!((handshake.is_damaged(), handshake.ancestry()), (is_damaged, &ancestry));
         }
     }
 

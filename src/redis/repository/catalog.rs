@@ -4,7 +4,7 @@
 //! A piece is *usable* if it exists with the right size and has not failed a check. Any usable piece with identical
 //! contents can replace a lost one, so re-uploading a piece also repairs earlier backups.
 
-use super::format::{BackupManifest, DAMAGED, Fingerprint, PieceId, StoredPiece};
+use super::format::{BackupManifest, DAMAGED, Fingerprint, PieceId, StoredPiece, WRITER};
 use super::{Repository, is_lost};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
@@ -106,11 +106,12 @@ impl<E: Env> Repository<E> {
         }))
     }
 
-    /// Selects a backup for an unattended restore after data loss, ignoring origins that never had keys.
+    /// Selects a backup for an unattended restore after data loss, ignoring origins that never had keys. `writer` is the
+    /// name that the server puts in its backups.
     ///
     /// # Errors
     /// Any storage error.
-    pub fn choose_unattended(&self) -> Result<Choice> {
+    pub fn choose_unattended(&self, writer: &str) -> Result<Choice> {
         let mut backups = self.catalog()?;
         let origins: BTreeSet<u64> =
             manifests(&backups).filter(|backup| backup.keys > 0).map(|backup| backup.origin).collect();
@@ -119,7 +120,11 @@ impl<E: Env> Repository<E> {
                 .retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
         }
         Ok(self.newest_if_unambiguous(&backups, |newest| {
-            (origins.len() > 1 && !is_single_lineage(&backups, newest)).then_some(SEVERAL_ORIGINS)
+            // Another server may have restored this one's backup, while this one went on.
+            let is_own = |backup: &BackupManifest| backup.settings.get(WRITER).is_some_and(|name| name == writer);
+            let has_own_origin = manifests(&backups).any(|backup| backup.origin == newest.origin && is_own(backup));
+            let is_overtaken = !has_own_origin && manifests(&backups).any(is_own);
+            (origins.len() > 1 && (is_overtaken || !is_single_lineage(&backups, newest))).then_some(SEVERAL_ORIGINS)
         }))
     }
 

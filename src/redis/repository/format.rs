@@ -47,6 +47,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_128;
 
+/// The entry in a manifest's settings that names the server that has written it.
+pub const WRITER: &str = "backup-name";
+
 const MAGIC: &[u8] = b"AIKVBKUP";
 const VERSION: u32 = 1;
 const VERSION_WITH_SETTINGS: u32 = 2;

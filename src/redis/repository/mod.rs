@@ -31,12 +31,14 @@
 //! | `catalog` | lists backups and their health, and selects one |
 //! | `retention`, `purge` | the retention policy; deleting expired backups |
 //! | `read`, `restore` | reading a backup; restoring it to a data directory |
+//! | `dataset` | what a data directory remembers about its data |
 //! | `saved_history` | the password history that accompanies a backup's users |
 //! | `key_rotation` | moving the files beside a server's engine to the current encryption key |
 
 mod abandonable;
 mod catalog;
 mod create;
+pub(crate) mod dataset;
 pub mod format;
 pub(crate) mod key_rotation;
 mod leftovers;

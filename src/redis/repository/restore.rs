@@ -7,6 +7,7 @@
 //! nothing but leftovers from an earlier restore. **Checked by** `a_restore_replaces_only_its_own_leftovers`
 //! and `wrong_targets_and_unfinished_restores_are_refused_at_the_start`.
 
+use super::dataset::DATASET_FILE;
 use super::read::Progress;
 use super::{INCOMPLETE, OpenBackup};
 use crate::base::release::Release;
@@ -22,9 +23,6 @@ use std::sync::Arc;
 
 /// The file that stores a server's backup origin ID. It starts with that ID in hexadecimal.
 pub const ORIGIN_FILE: &str = "backup-origin";
-/// The file that identifies a restore with a random hexadecimal number. Replicas compare it with their master's.
-#[doc(hidden)]
-pub const RESTORE_FILE: &str = "restore-id";
 /// The file that holds a restored directory's storage settings, with one space-separated name and value per line.
 pub const SETTINGS_FILE: &str = "restored-settings";
 /// The first line of [`SETTINGS_FILE`] until a server has started in the directory.
@@ -53,15 +51,9 @@ pub struct RestorePlan<'p> {
     pub allows_others: bool,
 }
 
-/// Generates a random [`RESTORE_FILE`] for a [`RestorePlan`].
-#[doc(hidden)]
-pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
-    (RESTORE_FILE, format!("{:016x}\n", env.rand_u64().max(1)).into())
-}
-
 /// Returns whether a file name taken from a backup is safe to create: it must be a plain name that is not reserved.
 pub fn is_free_name(name: &str) -> bool {
-    let is_reserved = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
+    let is_reserved = ["", ".", "..", ORIGIN_FILE, DATASET_FILE, SETTINGS_FILE, WORK_DIR]
         .iter()
         .chain(&PRE_MARKER_FILES)
         .any(|reserved| name == *reserved);

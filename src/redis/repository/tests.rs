@@ -366,7 +366,7 @@ fn restore_picks_the_newest_backup_only_if_unambiguous() {
             let manifest = BackupManifest { origin, number, keys, databases: 1, ..Default::default() };
             repository.storage.put_new(&manifest_key(number), &manifest.encode().as_slice()).unwrap();
         }
-        let choices = [repository.choose(), repository.choose_unattended()];
+        let choices = [repository.choose(), repository.choose_unattended("")];
         assert_eq!(choices.map(|choice| choice.unwrap().number("").ok().flatten()), expected, "{backups:?}");
     }
 }

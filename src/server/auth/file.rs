@@ -59,10 +59,6 @@ pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
     Some(config.value(setting::ACLFILE)).filter(|name| !name.is_empty()).map(|name| config.data_dir.join(name))
 }
 
-fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
-    Ok(with_default(read_listed(commands, path, config)?, config.requirepass.reveal()))
-}
-
 /// Returns whether there is an ACL file with a line for the `default` user.
 pub(crate) fn lists_default(commands: &'static CommandTable, config: &Config) -> Result<bool, ServerError> {
     let Some(path) = path_of(config) else { return Ok(false) };
@@ -99,10 +95,21 @@ pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Resu
     }
 }
 
-/// Reads the ACL file for `ACL LOAD`. Performs blocking I/O.
-pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ReplyError> {
+/// Reads the ACL file for `ACL LOAD`. If the `default` user `is_protected`, only an explicit rule can open it.
+/// Performs blocking I/O.
+pub(crate) fn load(
+    commands: &'static CommandTable,
+    config: &Config,
+    is_protected: bool,
+) -> Result<UserSet, ReplyError> {
     let path = path_of(config).ok_or(NO_ACL_FILE)?;
-    read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))
+    let unchanged = |why: ServerError| ReplyError::because(format_args!("{why}. {UNCHANGED}"));
+    let listed = read_listed(commands, &path, config).map_err(unchanged)?;
+    if is_protected && !listed.contains_key(DEFAULT) && config.requirepass.is_empty() {
+        let path = path.display();
+        return Err(unchanged(failure!("{path} has no default user, so anyone would get full access: add that user")));
+    }
+    Ok(with_default(listed, config.requirepass.reveal()))
 }
 
 /// Writes `users` to the ACL file. Performs blocking I/O.

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::env::{Disk, Env, read_file};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::host::HostEnv;
-use crate::server::user::{Hash, hash};
+use crate::server::user::hash;
 use aidb_command::internal::saved_history_format::{Digest, Owner, PasswordRecord};
 use aidb_command::internal::{PASSWORD_HISTORY_FILE, is_sealed};
 
@@ -76,16 +76,6 @@ pub(super) fn locate(config: &Config, owner: Owner) -> Location {
 pub(super) fn relocate(config: &Config, owner: Owner, path: &Path) -> Option<PathBuf> {
     let is_taken = may_share_dir(config) && distance(path, owner).is_some_and(|distance| distance > DISTANCE_MAX);
     is_taken.then(|| own_path(config, owner))
-}
-
-/// Returns whether a record in the directory has retired one of `passwords`.
-///
-/// For a server without a record, that one may be its own from before a change of its address and files.
-pub(super) fn has_retired(config: &Config, passwords: &[Hash]) -> bool {
-    let has_retired = |record: PasswordRecord| {
-        record.owner.is_some() && passwords.iter().any(|password| record.retired.contains(&Digest::of(password)))
-    };
-    may_share_dir(config) && histories(config).iter().filter_map(|path| read(path)).any(has_retired)
 }
 
 fn may_share_dir(config: &Config) -> bool {

@@ -8,12 +8,12 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use super::history_location::{Location, has_retired, locate, owner_of, relocate, stores_rules};
+use super::history_location::{Location, locate, owner_of, relocate, stores_rules};
 use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::log::KeyRing;
 use crate::log::sealed::format::{seal, unseal};
 use crate::repository::restore::SETTINGS_FILE;
-use crate::server::config::{Config, EngineKind, setting};
+use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::user::history::{Configured, Conflict, PasswordHistory, Previous};
@@ -54,11 +54,6 @@ pub(crate) fn resume(previous: Previous, config: &Config, users: &mut UserSet) -
     PasswordHistory::start(previous, &configured, users)
 }
 
-/// Returns the contents of the file for an encoded `record`. The memory engine's files are not encrypted.
-pub(crate) fn contents(config: &Config, keys: Option<&KeyRing>, record: Vec<u8>) -> Vec<u8> {
-    if config.engine == EngineKind::Aidb { seal(&HostEnv, keys, record) } else { record }
-}
-
 /// Warns that the stored rules still have a replaced password, if a downgrade would accept it again.
 fn warn_of_downgrade(config: &Config) {
     let may_downgrade = config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
@@ -81,15 +76,6 @@ impl HistoryFile {
                 let saved = config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0));
                 if let Some(record) = saved.or(inherited) {
                     return Ok(Previous::Recorded(record));
-                }
-                if let Some(user) = listed.get(DEFAULT)
-                    && !config.requirepass.is_empty()
-                    && !user.requires(config.requirepass.reveal())
-                    && has_retired(config, &user.passwords)
-                {
-                    return Err(failure!(
-                        "it is missing, and another history in its directory has retired that user's password"
-                    ));
                 }
                 let is_restored = !config.requirepass.is_empty() && config.has_file(SETTINGS_FILE);
                 Ok(if is_restored { Previous::Restored } else { Previous::Unrecorded })
@@ -167,6 +153,10 @@ impl HistoryFile {
                 "{requirepass} and {rules} have different passwords, and {path}, which tells the newer one, is \
                  unreadable: {why}; put back its key if that was removed, or start with the same password in both"
             )),
+            (Some(Conflict::Unknown), None) => Err(failure!(
+                "{requirepass} and {rules} have different passwords, and nothing shows which is newer: start with the \
+                 same password in both, and change it afterwards"
+            )),
             (_, Some(why)) => {
                 tracing::warn!(
                     target: "aidb::server::storage::password_history",
@@ -191,8 +181,18 @@ impl HistoryFile {
     /// Like [`note`](Self::note), for users that come from the cluster.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn note_shared(&mut self, config: &Config, users: &UserSet) {
+        // A record would make the next start accept the disagreement.
+        if self.is_contradicted_by(users) {
+            return;
+        }
         self.history.note(config.requirepass.reveal(), &users[DEFAULT], false);
         self.write(config);
+    }
+
+    /// Returns whether a cluster's `users` lack the password of a new node, whose history cannot show which is newer.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
+    pub(crate) fn is_contradicted_by(&self, users: &UserSet) -> bool {
+        self.written.is_none() && self.history.conflict(&users[DEFAULT], true) == Some(Conflict::Unknown)
     }
 
     /// Returns the encoded record to store with `users` in a backup or the settings file.
@@ -215,7 +215,7 @@ impl HistoryFile {
 
         let disk = HostEnv.disk();
         let owned = PasswordRecord { owner: self.owner, ..record.clone() };
-        let bytes = contents(config, self.keys.as_ref(), owned.encode());
+        let bytes = seal(&HostEnv, self.keys.as_ref(), owned.encode());
         let written = match read_file(disk, &self.path) {
             Ok(stored) if stored == bytes => Ok(()),
             _ => disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &self.path, &bytes)),

@@ -50,8 +50,7 @@ impl Principal {
     pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         let generation = users.generation();
         let user = users.default_user();
-        let access =
-            if user.is_open() && !client.needs_password() { access_of(&user) } else { Access::Unauthenticated };
+        let access = if user.is_open() { access_of(&user) } else { Access::Unauthenticated };
         Principal { users: users.clone(), client, user, access, generation }
     }
 
@@ -77,7 +76,7 @@ impl Principal {
     }
 
     fn logged_in_as(&self, user: Arc<User>, password: &[u8]) -> Option<Principal> {
-        let is_accepted = user.accepts(password) && !(user.is_open() && self.client.needs_password());
+        let is_accepted = user.accepts(password);
         is_accepted.then(|| self.with_user(user))
     }
 

@@ -46,7 +46,7 @@ impl Origin {
 
     /// Returns the origin file's contents for a directory restored from `backup`.
     pub(super) fn after(backup: &BackupManifest) -> Vec<u8> {
-        encode(&[backup.origin, backup.created_ms])
+        encode(&[backup.related_origin(HostEnv.rand_u64())])
     }
 
     /// Returns whether `backup` is one of the latest backups started from this directory.

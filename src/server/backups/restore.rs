@@ -1,8 +1,8 @@
 //! `backup-restore-if-empty`: a server that starts without data restores the newest backup of its target.
 //!
 //! The disk engine's data is restored before the server opens it. The memory engine loads the backup in place of a
-//! snapshot, leaving no file that a later startup would prefer to a newer backup. The server inherits the backup's
-//! origin (the ID of its writer), and with it responsibility for retention.
+//! snapshot, leaving no file that a later startup would prefer to a newer backup. The server gets a new origin (the ID
+//! of a backup's writer), because the previous one may still be running, and its backups must not be pruned.
 //!
 //! A standalone server that has no password of its own saves a password-protected backup's users to `restored-users`.
 //! Every such start loads them, or only `default` if other users are configured, and fails if an existing ACL file
@@ -22,7 +22,7 @@ use crate::command::dump::Loaded;
 use crate::env::{Disk, Env, read_file};
 use crate::log::sealed::format::seal;
 use crate::planted;
-use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine, restore_mark};
+use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine};
 use crate::repository::{INCOMPLETE, OpenBackup, Repository};
 use crate::server::auth;
 use crate::server::cluster::Cluster;
@@ -32,11 +32,14 @@ use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::Backend;
+use crate::server::storage::dataset;
 use crate::server::storage::loading::Loading;
 use crate::server::table::CommandTable;
 use crate::server::user::set::UserSet;
 use crate::server::user::{DEFAULT, Hash};
-use aidb_command::internal::{PASSWORD_HISTORY_FILE, RESTORED_USERS_FILE, is_sealed, split_history};
+use aidb_command::internal::{
+    DatasetRecord, PASSWORD_HISTORY_FILE, RESTORED_USERS_FILE, Storage, is_sealed, split_history,
+};
 
 /// The name of a backup's ACL file in error messages.
 const BACKUP_USERS: &str = "the users of the backup";
@@ -65,6 +68,7 @@ pub(crate) fn prepare_dir(
 
     config.read_passwords(&HostEnv)?;
     config.apply_restored_settings()?;
+    config.validate_security()?;
     if config.is_in_cluster() {
         Cluster::recover_at_start(commands, &config)?;
     }
@@ -87,9 +91,8 @@ pub(crate) fn prepare_dir(
 /// them as the ACL file or may downgrade to a release that reads only plaintext.
 fn restored_users_file(config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
     let is_acl_file = auth::file::path_of(config).is_some_and(|path| path.ends_with(RESTORED_USERS_FILE));
-    let is_plain = config.engine != EngineKind::Aidb
-        || is_acl_file
-        || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
+    let is_plain =
+        is_acl_file || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
     let keys = if is_plain { None } else { keys(&HostEnv, &config.key_file)? };
     Ok(seal(&HostEnv, keys.as_ref(), lines.to_vec()))
 }
@@ -111,7 +114,7 @@ fn defines_default_user(config: &Config) -> bool {
 }
 
 fn restricts_default_user(users: &UserSet) -> bool {
-    users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all()))
+    users.get(DEFAULT).is_some_and(|user| user.is_protected())
 }
 
 fn read_restored_users(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ServerError> {
@@ -206,9 +209,11 @@ fn restore_if_empty(
     let was_open = !defines_default_user(config);
     let (history, users) = split_history(&backup.users);
     restore_users(commands, config, users)?;
+    let storage = if config.engine == EngineKind::Aidb { Storage::Engine } else { Storage::Rdb };
+    let record_name = dataset::file_name(config);
     let mut files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
-        restore_mark(&HostEnv),
+        (&record_name, DatasetRecord::restored(HostEnv.rand_u64(), storage, false).encode()),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
     let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
@@ -223,7 +228,7 @@ fn restore_if_empty(
         && (!config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE))
     {
         let keys = keys(&HostEnv, &config.key_file)?;
-        files.push((PASSWORD_HISTORY_FILE, auth::password_history::contents(config, keys.as_ref(), history)));
+        files.push((PASSWORD_HISTORY_FILE, seal(&HostEnv, keys.as_ref(), history)));
     }
 
     if config.engine == EngineKind::Memory {
@@ -251,7 +256,7 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
     }
 
     let advice = format!("Restore one with `aidb restore {target} {dir} --number N`, and start the server again");
-    let Some(number) = repository.choose_unattended()?.number(&advice)? else {
+    let Some(number) = repository.choose_unattended(&config.backup_name())?.number(&advice)? else {
         tracing::warn!(backup_target = %target, "the target has no backup to restore: starting empty");
         return Ok(None);
     };

@@ -138,7 +138,6 @@ pub struct Client {
     route: OnceLock<Route>,
     /// The user name from the client's TLS certificate.
     certified_user: OnceLock<String>,
-    needs_password: AtomicBool,
     /// Whether the client is waiting for a pause to end or for its writes to replicate.
     is_held: AtomicBool,
     /// The [pause](pause) epoch in which the running requests started, or 0 between requests.
@@ -237,7 +236,6 @@ impl Client {
             wake: Notify::new(),
             route: OnceLock::new(),
             certified_user: OnceLock::new(),
-            needs_password: AtomicBool::new(false),
             is_held: AtomicBool::new(false),
             pause_epoch: AtomicU64::new(0),
             has_effects: AtomicBool::new(false),
@@ -280,15 +278,6 @@ impl Client {
     /// Records the certificate's user name. Call this before starting the session.
     pub(super) fn set_certified_user(&self, name: String) {
         let _ = self.certified_user.set(name);
-    }
-
-    /// Keeps the client from logging in as a user that has no password.
-    pub(super) fn require_password(&self) {
-        self.needs_password.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn needs_password(&self) -> bool {
-        self.needs_password.load(Ordering::Relaxed)
     }
 
     /// Records whether the client is waiting for a pause to end or for its writes to replicate.

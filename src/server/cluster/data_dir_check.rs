@@ -1,8 +1,8 @@
 //! Checks at startup that the data directory matches the server's mode, standalone or cluster.
 //!
 //! Both modes can use the same directory, so one wrong flag could start an empty server next to existing data. Startup
-//! fails in that case, before anything is modified. Earlier releases could create directories with both kinds of data.
-//! Those are served according to the flags, and the hidden data is reported in the log.
+//! fails in that case, before anything is modified. If it has both kinds of data, as after `cluster-load`, the
+//! [dataset record](crate::server::storage::dataset) decides.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::repository::INCOMPLETE;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::storage::other_engine::has_keys;
+use crate::server::storage::dataset::has_keys;
 
 fn exists(path: &Path) -> bool {
     let opened = HostEnv.disk().open(path, OpenMode::Read);
@@ -60,38 +60,28 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     if config.is_in_cluster() {
         let keys = has_keys(config).then(|| config.data_dir.clone());
         let files = files(config);
-        return match keys.clone().or(files) {
+        return match keys.or(files) {
             Some(data) if !has_node && config.value(setting::CLUSTER_LOAD).is_empty() => {
                 let data = data.display();
                 Err(failure!(
                     "{data} contains standalone server data: use --cluster-load {data} to load it into a cluster"
                 ))
             }
-            _ if keys.is_some() => {
-                tracing::warn!(%dir, "ignoring standalone server data in the data directory: see `aidb export`");
-                Ok(())
-            }
             _ => Ok(()),
         };
     }
 
-    let has_own = match config.engine {
+    let has_own = || match config.engine {
         EngineKind::Aidb => has_keys(config),
         EngineKind::Memory => files(config).is_some(),
     };
-    match (has_node, has_own) {
-        (true, false) => Err(failure!(
+    if has_node && !has_own() {
+        return Err(failure!(
             "{dir} contains cluster node data: start it with its --cluster-nodes, or choose another --dir; `aidb \
              export dump.rdb --data-dir {dir}` copies the data to a file"
-        )),
-        (true, true) => {
-            let node = NodeDir::within(&config.data_dir);
-
-            tracing::warn!(dir = %node, "ignoring cluster node data in the data directory: see `aidb export`");
-            Ok(())
-        }
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]

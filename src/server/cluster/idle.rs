@@ -56,6 +56,7 @@ impl Idle {
             ("engine", "memory"),
             ("save", ""),
             ("appendonly", "no"),
+            ("key-file", ""),
             ("unixsocket", ""),
             ("backup-target", ""),
             ("backup-every", "0"),

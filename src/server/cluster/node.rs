@@ -87,6 +87,8 @@ pub(crate) struct Cluster {
     pub(super) users_lines: Mutex<Vec<u8>>,
     /// Configured users whose passwords were overridden by the cluster's at startup.
     pub(super) overridden_users: OnceLock<UserSet>,
+    /// Why this node has stopped itself, although its membership is sound.
+    pub(super) refusal: OnceLock<ServerError>,
     /// The users in this node's settings at startup.
     pub(super) configured_users: Arc<UserSet>,
     /// The state that the databases of all groups share.
@@ -269,6 +271,7 @@ impl Cluster {
             users_revision: AtomicU64::new(0),
             users_lines: Mutex::default(),
             overridden_users: OnceLock::new(),
+            refusal: OnceLock::new(),
             common: Arc::default(),
             checksums: Mutex::default(),
         })))
@@ -303,6 +306,11 @@ impl Cluster {
         self.links.spawn("password", self.clone().reconcile_password());
         self.links.spawn("name", self.clone().follow_own_name(self.parts.settings.get()));
         Ok(())
+    }
+
+    /// Returns why this node must exit with an error, if it must.
+    pub(crate) fn failure(&self) -> Option<ServerError> {
+        self.refusal.get().cloned().or_else(|| Membership::failure(self))
     }
 
     /// Takes the administration port's listener, if there is one.
@@ -352,7 +360,12 @@ impl Cluster {
     pub(crate) fn route(&self, client: &Client) -> Route {
         let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0);
         let is_at_node = port == Some(self.node_port);
-        Route { has_tls: port == Some(self.parts.settings.value(setting::TLS_PORT)), is_passed_on: false, is_at_node }
+        let has_tls = port == Some(self.parts.settings.value(setting::TLS_PORT)) || is_at_node && self.is_tls_only();
+        Route { has_tls, is_passed_on: false, is_at_node }
+    }
+
+    fn is_tls_only(&self) -> bool {
+        self.parts.settings.get().is_tls_only()
     }
 
     /// Returns whether a client is served by the leader and sees a single server, instead of addressing this node.
@@ -462,7 +475,8 @@ impl Cluster {
         let Some(before) = before.filter(|before| *before != leader) else { return };
         let nodes = self.report().nodes;
         let Some((before, now)) = nodes.get(before).zip(nodes.get(leader)) else { return };
-        let [before, now] = [before, now].map(|node| format!("{} {}", node.sentinel_host(), node.port));
+        let has_tls = self.is_tls_only();
+        let [before, now] = [before, now].map(|node| format!("{} {}", node.sentinel_host(), node.port_for(has_tls)));
         let text = format!("{SENTINEL_MASTER} {before} {now}");
         self.receive_published(b"+switch-master", text.as_bytes());
     }

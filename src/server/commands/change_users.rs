@@ -10,6 +10,7 @@ use super::COMMANDS;
 use crate::server::Server;
 use crate::server::auth::users::Users;
 use crate::server::error::ReplyError;
+use crate::server::host::run_blocking;
 use crate::server::user::set::{UserSet, format_lines, parse_shared};
 use crate::server::user::{hash, hex};
 
@@ -49,7 +50,10 @@ pub(super) fn change_users(
     mut change: impl FnMut(&Users) -> Result<(), ReplyError>,
 ) -> Result<(), ReplyError> {
     let Some(cluster) = &server.cluster else {
-        return change(&server.users).map(|()| server.clients.recheck_permissions());
+        change(&server.users)?;
+        server.clients.recheck_permissions();
+        run_blocking(|| server.note_protection());
+        return Ok(());
     };
     let comment = request_comment(request);
     cluster.share_users(settings, |shared| {

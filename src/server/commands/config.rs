@@ -138,6 +138,9 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
         Ok::<_, ReplyError>(next)
     })?;
 
+    if password.is_some() {
+        run_blocking(|| server.note_protection());
+    }
     if let Some(tls) = tls {
         server.tls.adopt(tls);
     }

@@ -6,7 +6,7 @@ use crate::command::registry::{
     ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,
 };
 use crate::replication::ReplicationId;
-use crate::replication::psync::MasterCondition;
+use crate::replication::psync::Ancestry;
 use crate::server::Server;
 use crate::server::error::ReplyError;
 use crate::server::replication::master::sender::SyncRequest;
@@ -113,7 +113,8 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             b"capa" => {
                 replica.takes_eof |= value.eq_ignore_ascii_case(b"eof");
                 replica.knows_ids |= value.eq_ignore_ascii_case(b"psync2");
-                asks_for_condition |= value.eq_ignore_ascii_case(MasterCondition::CAPABILITY.as_bytes());
+                asks_for_condition |= value.eq_ignore_ascii_case(b"condition");
+                replica.wants_ancestry |= value.eq_ignore_ascii_case(Ancestry::CAPABILITY.as_bytes());
                 asks_for_dataset |= value.eq_ignore_ascii_case(b"dataset");
             }
             b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
@@ -138,11 +139,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     if asks_for_condition {
-        let condition = server.replication.own_condition().reply();
-        match server.replication.dataset() {
-            dataset @ 1.. if asks_for_dataset => state.out.simple(&format!("{condition} dataset={dataset:016x}")),
-            _ => state.out.simple(&condition),
-        }
+        state.out.simple(&server.replication.condition(asks_for_dataset));
         return Flow::Continue;
     }
     state.ok()

@@ -35,8 +35,11 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         None => {
             // Tools send this command repeatedly, so repeating the connected master does not authorize a rollback.
             let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
-            let is_consent = master.is_some() && linked.map(|(linked, ..)| linked) != master;
-            server.replication.guard.set_consent(is_consent);
+            if let Some(master) = &master
+                && linked.is_none_or(|(linked, ..)| linked != *master)
+            {
+                server.replication.give_consent(master.clone());
+            }
             server.replication.follow(master.clone())
         }
     };

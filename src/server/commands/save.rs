@@ -4,8 +4,8 @@ use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, Wait};
 use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
 use crate::server::Server;
-use crate::server::config::setting;
-use crate::server::storage::compact::finish_key_rotation;
+use crate::server::error::ReplyError;
+use crate::server::storage::encryption;
 use aidb_command::internal::{REPAIRS_LOG, tagged};
 
 #[rustfmt::skip]
@@ -35,20 +35,21 @@ fn backup(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if let Err(why) = server.config().check_plaintext_file("an append-only file") {
+        return state.refuse(ReplyError::because(why));
+    }
     if !server.backend.appending().rewrite() {
         return state.refuse("ERR Background append only file rewriting already in progress");
     }
-    let config = server.config();
-    config.warn_if_unencrypted(&config.data_dir.join(config.value(setting::APPENDDIRNAME)));
     state.out.simple("Background append only file rewriting started");
     Flow::Continue
 }
 
 fn compact(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let Some(engine) = server.backend.engine() else {
+    if server.backend.engine().is_none() {
         return state
             .refuse("ERR COMPACT is for data on disk; for data in memory, BGREWRITEAOF shortens the append-only file");
-    };
+    }
     match args {
         [_] => {}
         [_, option] if option.eq_ignore_ascii_case(b"cancel") => {
@@ -58,11 +59,7 @@ fn compact(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         _ => return state.refuse(SYNTAX),
     }
 
-    let stopping = server.stopping.clone();
-    let backend = server.backend.clone();
-    let config = server.config();
-    let finish = move || finish_key_rotation(&backend, &config);
-    match server.backend.compaction.start(engine, move || stopping.is_set(), finish) {
+    match encryption::compact(&server.backend, server.config(), server.stopping.clone()) {
         true => state.ok(),
         false => state.refuse("ERR compact in progress"),
     }

@@ -68,7 +68,7 @@ fn address(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Some((Some(leader), _)) => {
             state.out.array(2);
             state.out.bulk(leader.sentinel_host().as_bytes());
-            state.out.bulk(leader.port.to_string().as_bytes());
+            state.out.bulk(leader.port_for(state.client.has_tls()).to_string().as_bytes());
         }
         Some((None, _)) => state.out.null_array(),
         None => {}
@@ -96,7 +96,7 @@ fn write_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Repo
         &[
             ("name", SENTINEL_MASTER),
             ("ip", leader.sentinel_host()),
-            ("port", &leader.port.to_string()),
+            ("port", &leader.port_for(state.client.has_tls()).to_string()),
             ("runid", &leader.name),
             ("flags", flags),
             ("link-pending-commands", "0"),

@@ -90,7 +90,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         }),
         Task::LoadUsers => {
             let config = server.config();
-            let mut loaded = auth::file::load(&COMMANDS, &config)?;
+            let mut loaded = auth::file::load(&COMMANDS, &config, server.users.default_user().is_protected())?;
             server.users.passwords.lock().history.apply_to_reloaded(&mut loaded);
             change_users(server, &[], &[], |users| {
                 users.replace(loaded.clone());

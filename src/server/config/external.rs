@@ -26,11 +26,10 @@ const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
 ];
 
 impl Config {
-    /// Applies `AIKV_` variables to settings that no flag overrides. Unrecognized variables cause a
-    /// [warning](Self::warnings).
+    /// Applies `AIKV_` variables to settings that no flag overrides.
     ///
     /// # Errors
-    /// Fails if a variable has an invalid value.
+    /// Fails if a variable matches no setting, is empty or has an invalid value.
     pub(crate) fn read_variables(
         &mut self,
         variables: &[(OsString, OsString)],
@@ -67,20 +66,25 @@ impl Config {
         for (variable, value) in variables {
             let variable = variable.to_string_lossy();
             let Some(name) = variable.strip_prefix(prefix) else { continue };
-            match parameter_for_variable(prefix, name, &value.to_string_lossy()) {
-                Ok(parameter) if is_overridden(self, parameter) => {
-                    // A default is meant to be overridden.
-                    if prefix != DEFAULT_PREFIX {
-                        self.note_password(parameter, &value.to_string_lossy(), &variable);
-                    }
-                }
-                Ok(parameter) => {
-                    let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
-                    self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
-                    self.note_password(parameter, text, &variable);
-                }
-                Err(why) => self.sources.warnings.push(format!("the variable {variable} is ignored: {why}")),
+            if is_service_link(name, &value.to_string_lossy()) {
+                continue;
             }
+
+            let parameter = parameter_for_variable(prefix, name).map_err(|why| why.about(&variable))?;
+            if is_overridden(self, parameter) {
+                // A default is meant to be overridden.
+                if prefix != DEFAULT_PREFIX {
+                    self.note_password(parameter, &value.to_string_lossy(), &variable);
+                }
+                continue;
+            }
+
+            let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
+            if text.is_empty() && parameter.name != setting::SAVE.name() {
+                return Err(failure!("{variable}: the variable is empty; give it a value, or unset it"));
+            }
+            self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
+            self.note_password(parameter, text, &variable);
         }
         Ok(())
     }
@@ -176,21 +180,27 @@ pub(crate) fn keys(env: &impl Env, file: &Path) -> Result<Option<KeyRing>, Serve
     KeyRing::parse(&text).map(Some).map_err(|error| failure!("key-file {name}: {error}"))
 }
 
-/// Returns the setting that an environment variable controls, or why the variable is ignored.
-fn parameter_for_variable(prefix: &str, name: &str, value: &str) -> Result<&'static Parameter, String> {
+/// Returns whether this is a variable that Kubernetes or Docker has set for a service whose name starts with `aikv`.
+fn is_service_link(name: &str, value: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    let is_number = |word: &str| word.parse::<u16>().is_ok();
+    let describes_port = words.array_windows().any(|&[word, next]| word == "PORT" && is_number(next));
+    let describes_service =
+        words.array_windows().any(|&[word, next]| word == "SERVICE" && ["HOST", "PORT"].contains(&next));
+    let describes_container = words.contains(&"ENV") || name == "NAME" && value.starts_with('/');
+    describes_port || describes_service || describes_container || name.ends_with("PORT") && value.contains("://")
+}
+
+/// Returns the setting that an environment variable controls.
+fn parameter_for_variable(prefix: &str, name: &str) -> Result<&'static Parameter, ServerError> {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    let Some(parameter) = Parameter::find(if name == "data-dir" { "dir" } else { &name }) else {
+    Parameter::find(if name == "data-dir" { "dir" } else { &name }).ok_or_else(|| {
         let names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
-        let near = nearest(&name, &names).map(|near| near.to_ascii_uppercase().replace('-', "_"));
-        return Err(near.map_or("it matches no setting".to_owned(), |near| format!("did you mean {prefix}{near}?")));
-    };
-    if name.ends_with("port") && value.contains("://") {
-        return Err("it is a service address set by Kubernetes".to_owned());
-    }
-    if value.is_empty() && parameter.name != setting::SAVE.name() {
-        return Err("it is empty".to_owned());
-    }
-    Ok(parameter)
+        match nearest(&name, &names).map(|near| near.to_ascii_uppercase().replace('-', "_")) {
+            Some(near) => failure!("the variable matches no setting; did you mean {prefix}{near}?"),
+            None => "the variable matches no setting; unset it, or see --help".into(),
+        }
+    })
 }
 
 fn read_single_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {

@@ -5,7 +5,7 @@
 //! a cluster.
 
 use super::parameters::Parameter;
-use super::value::{ClientAuth, Supervisor};
+use super::value::Supervisor;
 use super::{Config, EngineKind, setting};
 use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
@@ -19,31 +19,8 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
         Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))
     };
     let password = config.requirepass.reveal();
-    let is_on_disk = config.engine == EngineKind::Aidb;
     let is_node = config.is_in_cluster();
-    let user_field = config.value(setting::TLS_AUTH_CLIENTS_USER).to_ascii_uppercase();
-    let names_users = ["CN", "URI"].contains(&&*user_field);
     let rules = [
-        (
-            "save",
-            is_on_disk && !config.save_points.is_empty(),
-            "the aidb engine writes the RDB file only on SAVE and BGSAVE; send one of them before copying that file",
-        ),
-        (
-            "key-file",
-            !is_on_disk && !config.key_file.as_os_str().is_empty(),
-            "the memory engine's files and backups are not encrypted; --engine aidb encrypts its data",
-        ),
-        (
-            "tls-auth-clients-user",
-            !names_users && user_field != "OFF",
-            "only the certificate fields CN and URI can name a user",
-        ),
-        (
-            "tls-auth-clients-user",
-            names_users && config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::No,
-            "clients present no certificate with tls-auth-clients no",
-        ),
         (
             "repl-backlog-disk-size",
             config.given(setting::REPL_BACKLOG_DISK_SIZE).is_some_and(|bytes| bytes != 0) && !config.logs_writes(),
@@ -77,7 +54,7 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
     ];
     let rules = rules.into_iter().chain(restore_rules(config)).chain(disk_engine_rules(config));
     let is_changed = |name: &&'static str| Parameter::find(name).is_some_and(|found| !is(name, found.default));
-    let kept = config.without_effect().filter(is_changed).filter_map(|name| Some((name, instead(config, name)?)));
+    let kept = config.without_effect().filter(is_changed).filter_map(|name| Some((name, instead(name)?)));
     rules.filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).chain(kept).collect()
 }
 
@@ -107,11 +84,9 @@ fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
 }
 
 /// Explains why a Redis setting is ignored. Returns `None` if the server already behaves as requested.
-fn instead(config: &Config, name: &str) -> Option<&'static str> {
+fn instead(name: &str) -> Option<&'static str> {
     Some(match name {
-        "cluster-require-full-coverage" | "sanitize-dump-payload" => return None,
-        "tls-cluster" if !config.value(setting::CLUSTER_SECRET_FILE).is_empty() => return None,
-        "tls-cluster" => "cluster-secret-file encrypts the links between nodes",
+        "cluster-require-full-coverage" | "sanitize-dump-payload" | "tls-cluster" => return None,
         "tls-key-file-pass" | "tls-client-key-file-pass" => {
             "password-protected key files are not supported; decrypt the key with openssl pkey"
         }
@@ -121,7 +96,6 @@ fn instead(config: &Config, name: &str) -> Option<&'static str> {
         "replica-ignore-maxmemory" => "a replica removes only the keys that its master removes",
         "cluster-allow-reads-when-down" => "a read needs a majority of the replicas",
         "cluster-replica-no-failover" => "any replica may become its group's leader",
-        "hide-user-data-from-log" => "errors in the log may name keys",
         "io-threads" => "use the threads setting instead",
         "oom-score-adj" | "oom-score-adj-values" => "set OOMScoreAdjust in the systemd unit, or use choom",
         _ if name.ends_with("-cpulist") => "set CPUAffinity in the systemd unit, or use taskset",
@@ -144,15 +118,13 @@ mod tests {
 
     #[test]
     fn settings_for_the_other_engine_are_reported() {
-        let both = [("save", "60 1"), ("key-file", "keys")];
-        assert_eq!(names(&both), ["save"]);
-        assert_eq!(names(&[both[0], both[1], ("engine", "memory")]), ["key-file"]);
+        assert!(names(&[("compression", "zstd")]).is_empty());
+        assert_eq!(names(&[("compression", "zstd"), ("engine", "memory")]), ["compression"]);
     }
 
     #[test]
     fn settings_of_redis_are_named_once_they_differ_from_their_default() {
         assert!(names(&[("replica-read-only", "YES"), ("hz", "10"), ("tls-auth-clients-user", "off")]).is_empty());
         assert_eq!(names(&[("slave-read-only", "no"), ("hz", "20")]), ["hz", "replica-read-only"]);
-        assert_eq!(names(&[("tls-auth-clients-user", "OU")]), ["tls-auth-clients-user"]);
     }
 }

@@ -24,13 +24,14 @@ pub mod parameters;
 pub(crate) mod password_sources;
 mod restored;
 pub(crate) mod schedule;
+pub(crate) mod security;
 pub(crate) mod setting;
 pub(crate) mod settings;
 pub(crate) mod value;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::aof::archive::location;
@@ -125,11 +126,11 @@ pub enum EngineKind {
     /// On disk, in the LSM engine.
     #[default]
     Aidb,
-    /// In memory. Data survives a restart only through an AOF or RDB file.
+    /// In memory, with an append-only file unless `save` or `appendonly` is set.
     Memory,
 }
 
-/// A save point: the memory engine writes a snapshot once both the change count and the age threshold are reached.
+/// A save point: the server writes a snapshot once both the change count and the age threshold are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
     /// Seconds since the last snapshot; at least 1.
@@ -157,9 +158,9 @@ impl SavePoint {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AppendFsync {
     /// Before the reply. The write survives a power loss.
+    #[default]
     Always,
     /// Once a second. A power loss may lose the writes of the last second.
-    #[default]
     EverySecond,
     /// When the operating system decides.
     No,
@@ -198,7 +199,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Name of the RDB file in that directory.
     pub dbfilename: String,
-    /// When data in memory is saved to that file.
+    /// When the data is saved to that file. The disk engine ignores this field unless `save` was [set](Self::set).
     pub save_points: Vec<SavePoint>,
     /// Number of databases available to `SELECT`.
     pub databases: usize,
@@ -309,6 +310,10 @@ impl Config {
     /// Returns the value of `parameter` as `CONFIG GET` shows it.
     pub fn get(&self, parameter: &Parameter) -> String {
         match (self.field(parameter.name), self.sources.given.0.get(parameter.name)) {
+            // A node's port also identifies it.
+            _ if parameter.name == setting::PORT.name() && self.is_tls_only() && !self.is_in_cluster() => {
+                "0".to_owned()
+            }
             (Some(text), _) => text,
             _ if parameter.name == setting::CLUSTER_ENABLED.name() => self.is_in_cluster().show(),
             (_, Some(text)) => text.clone(),
@@ -345,10 +350,12 @@ impl Config {
             return self.given(setting::REPL_BACKLOG_DISK_SIZE) != other.given(setting::REPL_BACKLOG_DISK_SIZE);
         }
 
-        let adaptive =
-            [setting::DATA_UMASK.name(), setting::BLOCK_CACHE_BYTES.name(), setting::ENABLE_PROTECTED_CONFIGS.name()];
-        let follows_engine = parameter.name == setting::APPENDONLY.name() && self.engine != other.engine;
-        let is_adaptive = adaptive.contains(&parameter.name) || follows_engine;
+        let is_adaptive = match parameter.name {
+            "data-umask" | "block-cache-bytes" => true,
+            "appendonly" => self.engine != other.engine || self.has(setting::SAVE.parameter),
+            "port" => self.value(setting::TLS_PORT) != 0,
+            _ => false,
+        };
 
         let is_pinned = is_adaptive && self.has(parameter) && !other.has(parameter);
         self.get(parameter) != other.get(parameter) || is_pinned
@@ -424,16 +431,6 @@ impl Config {
         RuleContext { commands, all_channels: self.value(setting::ACL_PUBSUB_DEFAULT) == DefaultChannels::All }
     }
 
-    /// Returns true if this is a path setting that `enable-protected-configs` forbids the client to change.
-    pub(super) fn protects(&self, name: &str, is_local: bool) -> bool {
-        let is_path_setting = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
-        match self.given(setting::ENABLE_PROTECTED_CONFIGS) {
-            None | Some(DebugCommand::Yes) => false,
-            Some(DebugCommand::Local) if is_local => false,
-            Some(_) => is_path_setting(),
-        }
-    }
-
     /// Returns whether `name-index` is set and the data is on disk.
     pub(crate) fn has_name_index(&self) -> bool {
         self.engine == EngineKind::Aidb && self.value(setting::NAME_INDEX)
@@ -502,20 +499,20 @@ impl Config {
         self.data_dir.join(&self.dbfilename)
     }
 
-    /// Warns that RDB and append-only files are unencrypted even though `key-file` is set.
-    pub(crate) fn warn_if_unencrypted(&self, path: &Path) {
-        if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
-            tracing::warn!(
-                path = %path.display(),
-                "the file is not encrypted: key-file does not cover RDB or append-only files; use BACKUP for an \
-                 encrypted copy"
-            );
-        }
+    /// Returns the save points in effect. Those that a `redis.conf` implies are only for the memory engine.
+    pub(crate) fn save_points(&self) -> &[SavePoint] {
+        if self.engine == EngineKind::Memory || self.has(setting::SAVE.parameter) { &self.save_points } else { &[] }
     }
 
-    /// Returns true if writes are also logged on disk, by the engine or in an append-only file.
+    /// Returns whether the memory engine keeps its RDB file up to date.
+    pub(crate) fn relies_on_snapshots(&self) -> bool {
+        self.engine == EngineKind::Memory && !self.save_points.is_empty()
+    }
+
+    /// Returns true if writes are logged on disk, by the engine or in an append-only file. Only an operator who has
+    /// chosen a kind of persistence goes without a log.
     pub(super) fn logs_writes(&self) -> bool {
-        self.engine == EngineKind::Aidb || self.value(setting::APPENDONLY)
+        self.engine == EngineKind::Aidb || self.given(setting::APPENDONLY).unwrap_or(!self.has(setting::SAVE.parameter))
     }
 
     /// Returns whether replies wait for a sync. In a cluster, they wait for a majority instead.
@@ -590,6 +587,7 @@ impl Config {
             );
         }
 
+        self.validate_security()?;
         self.validate_storage()
     }
 
@@ -651,6 +649,11 @@ impl Config {
             let is_unchanged = parameter.name == "dir" && value == self.get(parameter);
             if is_immutable && !is_unchanged {
                 return refuse("can't set immutable config");
+            }
+
+            // At runtime, a change of the save points must not turn off a log that was on by default.
+            if parameter.name == setting::SAVE.name() && next.engine == EngineKind::Memory && next.logs_writes() {
+                next.sources.given.0.insert(setting::APPENDONLY.name(), true.show());
             }
 
             next.set(name, value).map_err(|why| (name.to_owned(), Some(why)))?;
@@ -717,13 +720,13 @@ mod tests {
     }
 
     #[test]
-    fn names_of_files_are_protected_where_that_is_set() {
-        let mut config = Config::default();
-        assert!(!config.protects("dbfilename", false), "unless it is set");
-        for (allowed, here, elsewhere) in [("no", true, true), ("local", false, true), ("yes", false, false)] {
-            config.set("enable-protected-configs", allowed).unwrap();
-            assert_eq!((config.protects("dbfilename", true), config.protects("dbfilename", false)), (here, elsewhere));
-            assert!(!config.protects("timeout", false));
+    fn the_memory_engine_logs_unless_the_operator_has_chosen_otherwise() {
+        assert!(Config::like_redis().syncs_always());
+        for (name, value, logs) in [("timeout", "1", true), ("save", "60 1", false), ("appendonly", "no", false)] {
+            let mut config = Config::like_redis();
+            config.set(name, value).unwrap();
+            assert_eq!(config.logs_writes(), logs, "{name}");
+            assert_eq!(config.changed(&[("save", "")]).unwrap().logs_writes(), logs, "{name}");
         }
     }
 

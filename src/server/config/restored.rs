@@ -13,12 +13,22 @@ use super::{Config, EngineKind, setting};
 use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::repository::INCOMPLETE;
+use crate::repository::format::WRITER;
 use crate::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
 impl Config {
-    /// Returns the settings to record in a backup. Cluster backups record none.
+    /// Returns the name under which this server or cluster writes backups.
+    pub(crate) fn backup_name(&self) -> String {
+        match self.value(setting::BACKUP_NAME) {
+            name if !name.is_empty() => name,
+            _ if self.is_in_cluster() => self.value(setting::CLUSTER_NODES),
+            _ => format!("{} {} {}", self.bind.join(","), self.port, HostEnv.disk().absolute(&self.data_dir).display()),
+        }
+    }
+
+    /// Returns the settings to record in a backup. Cluster backups record only their name.
     pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
         // Release 0.1.0 rejects backups that contain settings.
         if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
@@ -28,13 +38,15 @@ impl Config {
         let defaults = Config { engine: self.engine, ..Config::default() };
         let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
             _ if self.is_in_cluster() => false,
-            ("engine", EngineKind::Memory) => true,
+            ("engine" | "appendonly", EngineKind::Memory) => true,
             ("aclfile" | "appendfsync", _) | (_, EngineKind::Memory) => self.get(parameter) != defaults.get(parameter),
             _ => false,
         };
         let recorded = RECORDED_SETTINGS.into_iter().filter_map(Parameter::find).filter(is_recorded);
         let mut settings: BTreeMap<_, _> =
             recorded.map(|parameter| (parameter.name.to_owned(), self.get(parameter))).collect();
+        settings.insert(WRITER.to_owned(), self.backup_name());
+
         let dir = HostEnv.disk().absolute(&self.data_dir);
         if let Some(file) = settings.get_mut("aclfile")
             && let Ok(name) = dir.join(&*file).strip_prefix(&dir)
@@ -102,7 +114,7 @@ impl Config {
     fn needs_settings_of(&self, restored: &Config) -> Result<bool, ServerError> {
         if self.engine == restored.engine {
             let is_explicit = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
-            return Ok(!is_explicit && !self.logs_writes() && self.save_points.is_empty());
+            return Ok(!is_explicit && self.engine == EngineKind::Memory && self.save_points.is_empty());
         }
 
         match (self.has(setting::ENGINE.parameter), self.has_data()) {

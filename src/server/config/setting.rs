@@ -72,7 +72,7 @@ macro_rules! settings {
 
 settings! {
     PORT in port: u16 = server "port", number(0, 65535), Live, "6379",
-        "TCP port; 0 = none if tls-port or unixsocket is set, otherwise any free port";
+        "plaintext TCP port, closed if unset with tls-port; 0 = none with tls-port or unixsocket, else any free port";
     BIND in bind: Vec<String> = server "bind", Text, Live, "127.0.0.1",
         "addresses to listen on; a leading - makes an address optional";
     PROTECTED_MODE in protected_mode: bool = server "protected-mode", Flag, Live, "yes",
@@ -179,9 +179,11 @@ settings! {
         "storage engine: aidb (on disk) or memory";
     DIR in data_dir: PathBuf = storage "dir", Text, AtStart, "data",
         "data directory";
+    CONFIRM: Vec<String> = storage "confirm", Text, AtStart, "",
+        "changes to accept at this start: storage, no-password or incomplete-load";
     DATABASES in databases: usize = storage "databases", number(1, MAX), AtStart, "16",
         "number of databases, capped at 65536";
-    APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "everysec",
+    APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "always",
         "when to sync writes: always, everysec or no";
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
         "memtable (write buffer) size that triggers a flush; capped at an eighth of the memory budget";
@@ -207,6 +209,8 @@ settings! {
         "interval over which the disk engine checks its data for corruption, such as 7d or 12h; 0 = never";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
         "backup destination: a directory or s3://BUCKET/PREFIX; must be the same on every cluster node";
+    BACKUP_NAME: String = storage "backup-name", Text, AtStart, "",
+        "name that tells this server's backups from another's; empty = its address and dir, or cluster-nodes";
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
         "interval between backups, such as 1d, 6h, 30m or 90s; 0 = only on BACKUP";
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
@@ -216,7 +220,7 @@ settings! {
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
         "restore the latest backup from backup-target when a server or cluster starts without data";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",
-        "keep an append-only file (AOF) with the memory engine; the aidb engine always logs writes";
+        "keep an append-only file (AOF) with the memory engine; if unset, yes unless save is set";
     APPENDDIRNAME: String = compat "appenddirname", Text, AtStart, "appendonlydir",
         "name of the AOF directory within dir";
     APPENDFILENAME: String = compat "appendfilename", Text, AtStart, "appendonly.aof",
@@ -236,7 +240,7 @@ settings! {
     AUTO_AOF_REWRITE_MIN_SIZE: u64 = compat "auto-aof-rewrite-min-size", bytes(0, ANY), Live, "64mb",
         "minimum AOF size for an automatic rewrite";
     SAVE in save_points: Vec<SavePoint> = storage "save", Text, Live, "",
-        "RDB save points for the memory engine, as pairs of seconds and changes: `3600 1 60 10000`";
+        "RDB save points, as pairs of seconds and changes: `3600 1 60 10000`";
     RDBCOMPRESSION: bool = compat "rdbcompression", Flag, Live, "yes",
         "compress long strings in RDB files";
     RDBCHECKSUM: bool = compat "rdbchecksum", Flag, Live, "yes",
@@ -333,6 +337,8 @@ settings! {
         "on-disk backlog size, capped at a quarter of the free space and, if unset, at 1/32 of maxdisk; 0 = none";
     REPL_DISKLESS_LOAD: DisklessLoad = compat "repl-diskless-load", Word(DisklessLoad::WORDS), Live, "disabled",
         "flush-before-load and flushdb delete a replica's data before a full resync; swapdb keeps it unless it is corrupt";
+    REPL_ALLOW_DATA_LOSS: bool = compat "repl-allow-data-loss", Flag, Live, "no",
+        "accept a full resync even if the master may lack this replica's data, as suits a cache";
     REPL_BACKLOG_TTL: u64 = compat "repl-backlog-ttl", number(0, ANY), Live, "3600",
         "seconds to keep the backlog after the last replica disconnects, 0 = forever";
     MIN_REPLICAS_TO_WRITE: u64 = compat "min-replicas-to-write", number(0, MAX), Live, "0",
@@ -352,7 +358,7 @@ settings! {
     REPLICA_ANNOUNCED: bool = compat "replica-announced", Flag, Live, "yes",
         "let Sentinel list this replica to clients";
     ENABLE_PROTECTED_CONFIGS: DebugCommand = compat "enable-protected-configs", Word(DebugCommand::WORDS), AtStart, "no",
-        "allow CONFIG SET dbfilename: no, local (clients on this machine) or yes; enforced only if set";
+        "allow CONFIG SET dbfilename: no, local (clients on this machine) or yes";
     SOCKET_MARK_ID: u32 = compat "socket-mark-id", number(0, u32::MAX as i64), AtStart, "0",
         "firewall mark (SO_MARK) for client connections on Linux, 0 = none";
     BIND_SOURCE_ADDR: Option<IpAddr> = compat "bind-source-addr", Text, Live, "",
@@ -383,6 +389,8 @@ settings! {
         "seconds between checks for renewed certificates, 0 = only on CONFIG SET";
     TLS_REPLICATION: bool = compat "tls-replication", Flag, Live, "no",
         "connect to the master over TLS";
+    TLS_MASTER_NAME: String = compat "tls-master-name", Text, Live, "",
+        "name that the master's certificate must have; empty = the host in replicaof, * = any";
     TLS_CLIENT_CERT_FILE: String = compat "tls-client-cert-file", Text, Live, "",
         "certificate that a replica presents to its master; empty = tls-cert-file";
     TLS_CLIENT_KEY_FILE: String = compat "tls-client-key-file", Text, Live, "",

@@ -78,9 +78,8 @@ impl From<ServerError> for BindError {
 
 /// Returns the configured endpoints.
 fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
-    let tls_port = config.value(setting::TLS_PORT);
     // Port 0 requests an ephemeral port, unless clients can use TLS or a Unix socket instead.
-    let has_plain = config.port != 0 || tls_port == 0 && config.value(setting::UNIXSOCKET).is_empty();
+    let has_plain = !config.is_tls_only() && (config.port != 0 || config.value(setting::UNIXSOCKET).is_empty());
     let http_bind = Some(config.value(setting::HTTP_BIND)).filter(|names| !names.is_empty());
     let mut all = Vec::new();
     for kind in [PortKind::Plain, PortKind::Tls, PortKind::Http] {
@@ -93,7 +92,8 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
             let address = SocketAddr::new(bind_ip(name)?, config.value(kind.setting()));
             let only_v6 = address.is_ipv6() && claims_v4;
             let is_optional = name.starts_with('-');
-            if address.port() != 0 || kind == PortKind::Plain && has_plain {
+            let is_open = if kind == PortKind::Plain { has_plain } else { address.port() != 0 };
+            if is_open {
                 all.push(Endpoint { address, kind, only_v6, is_optional });
             }
         }

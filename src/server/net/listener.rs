@@ -39,9 +39,6 @@ pub(super) enum Login {
     Any,
     /// It starts as the user that its certificate names.
     Certified(String),
-    /// Not as a user that has `nopass`.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
-    PasswordOnly,
 }
 
 /// Accepts connections until the server stops, and passes them to `welcome`.
@@ -122,10 +119,8 @@ pub(super) fn begin<IO>(
         None => on_reject(stream, TOO_MANY),
         Some(_) if server.stopping.is_set() => {}
         Some(registration) => {
-            match login {
-                Login::Any => {}
-                Login::Certified(user) => registration.client.set_certified_user(user),
-                Login::PasswordOnly => registration.client.require_password(),
+            if let Login::Certified(user) = login {
+                registration.client.set_certified_user(user);
             }
             Host::spawn("session", serve_client(server.clone(), registration, stream));
         }

@@ -14,9 +14,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::certified_user;
 use super::listener::{self, Login};
-use crate::runtime::Replayed;
+use crate::runtime::{Listener, Replayed};
 use crate::server::Server;
-use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
+use crate::server::host::{Host, Runtime, TcpStream, timeout};
 use crate::server::tls::reason;
 
 /// The timeout for a client's first bytes, and again for the handshake itself.
@@ -28,7 +28,12 @@ const FIRST_BYTES_MAX: usize = 4096;
 const PLAINTEXT_ERROR: &[u8] = b"-ERR this port speaks TLS\r\n";
 
 /// Spawns a task to run the TLS handshake for a new connection.
-pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpStream, peer: SocketAddr) {
+pub(crate) fn welcome<L: Listener<Stream = TcpStream>>(
+    server: &Arc<Server>,
+    listener: &L,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
     let admitted = listener::admit(server, listener, &stream, peer);
     if admitted == Err(listener::TOO_MANY) {
         // File descriptors are nearly exhausted, so close the connection without a handshake.

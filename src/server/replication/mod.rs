@@ -22,7 +22,7 @@
 //! | `replica/cluster` | a cluster node's links for the slot groups that it leads |
 //! | `replica/status` | a link's slot groups and progress |
 //! | `replica/link` | the connection to the master |
-//! | `replica/guard` | refuses a full resync from a master known to have worse data |
+//! | `replica/guard` | refuses a full resync that may lack some of the replica's data |
 //! | `replica/spool` | bytes that have arrived and are not applied yet |
 //! | `replica/apply` | loads the snapshot, and applies the stream |
 //! | `replica/libraries` | orders a cluster's links after changes to the function libraries |
@@ -125,8 +125,6 @@ impl Replication {
     /// # Errors
     /// Fails on a storage error.
     pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
-        self.read_restore()?;
-        self.read_dataset();
         self.follow_at_start()?;
         self.lead_at_start()
     }

@@ -11,13 +11,11 @@ use super::host::HostSlot;
 use super::sha1;
 use super::vm::{Control, Raised, define, number_at, script_line, text_of};
 use crate::env::Env;
-use crate::server::host::{Host, HostEnv, Runtime};
+use crate::server::host::HostEnv;
 use crate::server::table::REDIS_VERSION;
 
 type Args = Variadic<Value>;
 
-/// Stack usage per pattern repetition. Unoptimized builds, as used for tests, need 170 bytes.
-const FRAMES_BYTES: usize = 192;
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 
 /// Fills the table of host functions for the prelude.
@@ -35,7 +33,6 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
     })?;
 
     define(lua, host, "locate", locate)?;
-    define(lua, host, "fits", |_, pattern: mlua::LuaString| Ok(fits_stack(&pattern.as_bytes())))?;
     define(lua, host, "clock", |_, ()| Ok(HostEnv.now().0 as f64 / 1e9))?;
     let chances = control.clone();
     define(lua, host, "random", move |_, args: Args| random(&chances, &args))?;
@@ -60,13 +57,6 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
     let loading = lua.create_table()?;
     define_log(lua, &loading)?;
     host.raw_set("loading", loading)
-}
-
-/// Returns true if this thread has enough stack to match a pattern. Lua's matcher recurses for each repetition, and the
-/// frames of its two functions take up to [`FRAMES_BYTES`].
-fn fits_stack(pattern: &[u8]) -> bool {
-    let repetitions = pattern.iter().filter(|byte| b"*+-?".contains(byte)).count();
-    repetitions <= Host::stack_bytes() / 4 * 3 / FRAMES_BYTES
 }
 
 /// Creates the Lua table for an error reply.

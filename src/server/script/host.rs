@@ -178,11 +178,19 @@ impl HostSlot {
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
             let now = HostEnv.now();
             // SAFETY: Lua runs the hook between two instructions, when no other function uses the invocation.
-            if let Some(running) = unsafe { slot.running() } {
-                running.host.note_time(now);
-            }
+            unsafe { slot.note_time(now) };
             check(lua, now)
         })
+    }
+
+    /// Passes the current time to the host of the running script, if there is one.
+    ///
+    /// # Safety
+    /// Same as [`running`](Self::running).
+    pub(super) unsafe fn note_time(&self, now: Mono) {
+        if let Some(running) = unsafe { self.running() } {
+            running.host.note_time(now);
+        }
     }
 
     /// Makes `invocation` available to the Lua functions while `run` executes a script.

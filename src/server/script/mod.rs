@@ -16,6 +16,7 @@
 //! | [`host`], [`stack`] | connect `redis.call` with the command that runs the script, on Lua's C interface |
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
 //! | [`json`], [`msgpack`], [`pack`], [`bits`] | `cjson`, `cmsgpack`, `struct`, `bit` |
+//! | [`standard`], [`pattern`] | safe replacements for `unpack` and the pattern functions |
 //!
 //! A long-running script moves the other sessions to another thread after 10 ms, so it blocks only clients that need
 //! its locks. They wait until it has run for `busy-reply-threshold` and then get a BUSY error. `SCRIPT KILL` works even
@@ -32,11 +33,13 @@ pub(crate) mod library_set;
 mod msgpack;
 mod native;
 mod pack;
+mod pattern;
 mod reply;
 pub(super) mod run;
 mod sha1;
 pub(crate) mod snapshot;
 mod stack;
+mod standard;
 mod vm;
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! [`Call`]: the call context for native `bit`, `cjson`, `cmsgpack` and `struct` functions.
+//! [`Call`]: the call context for native functions, such as those of `bit`, `cjson`, `cmsgpack` and `struct`.
 //!
 //! These functions work on Lua's [`Stack`], and keep its invariant: their buffers belong to the Lua state, and an error
 //! is returned before it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings
@@ -6,7 +6,7 @@
 //! `fuzz/targets/lua_json.rs` may show.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -14,11 +14,12 @@ use mlua::ffi::{self, lua_State};
 use mlua::{LightUserData, Lua, Table};
 
 use super::heap::OutputLimit;
-use super::host::closure;
+use super::host::{HostSlot, closure};
 use super::json;
 use super::stack::{Item, Stack};
-use super::vm::Control;
-use crate::server::host::Mutex;
+use super::vm::{Control, PRELUDE_NAME};
+use crate::env::Env;
+use crate::server::host::{HostEnv, Mutex};
 
 /// Maximum buffer capacity retained between calls.
 const RETAINED_BYTES_MAX: usize = 16 << 10;
@@ -32,6 +33,7 @@ pub(super) type Native = (&'static str, fn(&mut Call<'_>) -> Outcome);
 /// Scratch memory shared by all native functions in one Lua state.
 struct Scratch {
     control: Arc<Control>,
+    slot: Arc<HostSlot>,
     buffer: Vec<u8>,
     json: json::State,
 }
@@ -44,8 +46,8 @@ pub(super) struct Natives<'l> {
 
 impl Natives<'_> {
     /// Attaches the scratch memory to `lua`. Also returns a handle to the `cjson` settings.
-    pub(super) fn new(lua: &Lua, control: Arc<Control>) -> (Natives<'_>, json::Shared) {
-        let owner = Arc::new(Mutex::new(Scratch { control, buffer: Vec::new(), json: json::State::default() }));
+    pub(super) fn new(lua: &Lua, control: Arc<Control>, slot: Arc<HostSlot>) -> (Natives<'_>, json::Shared) {
+        let owner = Arc::new(Mutex::new(Scratch { control, slot, buffer: Vec::new(), json: json::State::default() }));
         let scratch = owner.data_ptr();
         let settings = owner.lock().json.settings.clone();
         assert!(lua.set_app_data(owner).is_none(), "earlier functions would lose their memory");
@@ -69,13 +71,19 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     // message is dropped before Lua raises it.
     unsafe {
         let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
-        let Scratch { control, buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
+        let Scratch { control, slot, buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
         buffer.clear();
         let limit = OutputLimit::new(control);
-        let mut call = Call { stack: Stack::new(state), arguments: ffi::lua_gettop(state), name, buffer, limit, json };
+        let is_interrupted = &|| {
+            let now = HostEnv.now();
+            slot.note_time(now);
+            control.is_over(now)
+        };
+        let arguments = ffi::lua_gettop(state);
+        let mut call = Call { stack: Stack::new(state), arguments, name, buffer, limit, json, is_interrupted };
         if run(&mut call).map_err(|text| *call.buffer = text.into_bytes()).is_err() {
             call.truncate(0);
-            ffi::luaL_where(state, 1);
+            ffi::luaL_where(state, caller_level(state));
             call.push_buffer();
             ffi::lua_concat(state, 2);
             ffi::lua_error(state);
@@ -85,6 +93,21 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
         call.buffer.shrink_to(RETAINED_BYTES_MAX);
         call.len() - call.arguments
     }
+}
+
+/// Returns the stack level of the running function's caller, skipping the frames of the prelude.
+///
+/// # Safety
+/// `state` must be running a native function.
+unsafe fn caller_level(state: *mut lua_State) -> c_int {
+    // SAFETY: zeros are a valid `lua_Debug`, and `lua_getinfo` sets `source` to a C string.
+    let is_prelude = |level: &c_int| unsafe {
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
+        ffi::lua_getstack(state, *level, &raw mut frame) != 0
+            && ffi::lua_getinfo(state, c"S".as_ptr(), &raw mut frame) != 0
+            && CStr::from_ptr(frame.source).to_bytes() == PRELUDE_NAME.as_bytes()
+    };
+    (1..).take_while(is_prelude).count() as c_int + 1
 }
 
 /// The arguments and scratch memory of a native function call.
@@ -97,6 +120,8 @@ pub(super) struct Call<'c> {
     pub(super) buffer: &'c mut Vec<u8>,
     pub(super) limit: OutputLimit<'c>,
     pub(super) json: &'c mut json::State,
+    /// Returns whether the script has to end. A function that may run for long calls this periodically.
+    pub(super) is_interrupted: &'c dyn Fn() -> bool,
 }
 
 impl Deref for Call<'_> {

@@ -7,7 +7,7 @@ local host = ...
 
 local error, loadstring, next, pcall, rawget, rawset, setfenv = error, loadstring, next, pcall, rawget, rawset, setfenv
 local setmetatable, tostring, type, xpcall, collect = setmetatable, tostring, type, xpcall, collectgarbage
-local byte, concat, find, resume, sub = string.byte, table.concat, string.find, coroutine.resume, string.sub
+local byte, concat, resume, sub = string.byte, table.concat, coroutine.resume, string.sub
 local getfenv, real = getfenv, getfenv(0)
 
 local READONLY = 'Attempt to modify a readonly table'
@@ -51,8 +51,7 @@ end
 -- The globals of scripts and functions.
 local known = {}
 for _, name in ipairs({
-    'assert', 'error', 'gcinfo', 'getmetatable', 'ipairs', 'rawequal', 'select', 'tonumber', 'tostring', 'type', 'unpack',
-    '_VERSION',
+    'assert', 'error', 'gcinfo', 'getmetatable', 'ipairs', 'rawequal', 'select', 'tonumber', 'tostring', 'type', '_VERSION',
 }) do
     known[name] = _G[name]
 end
@@ -75,30 +74,67 @@ local function settle(fine, ...)
     return note_starvation(false, plain((...)))
 end
 
--- Lua's matcher uses stack for each repetition, so refuse patterns that do not fit. Under pcall its errors lack the function's name.
-for _, name in ipairs({ 'find', 'match', 'gmatch', 'gfind', 'gsub' }) do
-    local run = string[name]
-    local function told(fine, ...)
-        if fine then
+-- These replace functions that could crash or stall the server. See standard.rs.
+local standard = host.standard
+local check_gmatch, gsub, scan = standard.gmatch, standard.gsub, standard.scan
+known.unpack, string.find, string.match = standard.unpack, standard.find, standard.match
+
+function string.gmatch(...)
+    local subject, pattern = check_gmatch(...)
+    local from = 1
+    local function advance(first, last, ...)
+        if first then
+            from = (last < first and first or last) + 1
             return ...
         end
-        local problem = ...
-        if type(problem) ~= 'string' or find(problem, '^user_%a+:%d+: ') then
-            error(problem, 0)
-        end
-        local from, to = find(problem, "'?'", 1, true)
-        if from then
-            problem = sub(problem, 1, from) .. name .. sub(problem, to)
-        end
-        error(problem, 3)
     end
-    string[name] = function(...)
-        local _, pattern, _, is_plain = ...
-        if type(pattern) == 'string' and #pattern > 4000 and not (name == 'find' and is_plain) and not host.fits(pattern) then
-            error('pattern too complex', 2)
-        end
-        return told(pcall(run, ...))
+    return function()
+        return advance(scan(subject, pattern, from, false))
     end
+end
+string.gfind = string.gmatch
+
+function string.gsub(...)
+    local text, count_max = gsub(...)
+    if text then
+        return text, count_max
+    end
+
+    local subject, pattern, replacement = ...
+    local is_table, is_anchored = type(replacement) == 'table', byte(pattern) == 94
+    local parts, kept_from, from = {}, 1, 1
+    local function replace(first, last, ...)
+        if not first then
+            return false
+        end
+        from = (last < first and first or last) + 1
+
+        local value
+        if is_table then
+            value = replacement[(...)]
+        else
+            value = replacement(...)
+        end
+        if value then
+            if type(value) ~= 'string' and type(value) ~= 'number' then
+                error('invalid replacement value (a ' .. type(value) .. ')', 3)
+            end
+            parts[#parts + 1] = sub(subject, kept_from, first - 1)
+            parts[#parts + 1] = value
+            kept_from = last + 1
+        end
+        return true
+    end
+
+    if is_anchored and count_max > 1 then
+        count_max = 1
+    end
+    local count = 0
+    while count < count_max and replace(scan(subject, pattern, from, true, is_table)) do
+        count = count + 1
+    end
+    parts[#parts + 1] = sub(subject, kept_from)
+    return concat(parts), count
 end
 
 math.random, math.randomseed = host.random, host.randomseed
@@ -201,6 +237,7 @@ function known.loadstring(code, name)
     return chunk, problem
 end
 
+-- Reads the whole source first. Lua's parser frees the chunk's name if a reader collects garbage (CVE-2025-49844).
 function known.load(reader, name)
     local parts = {}
     while true do

@@ -95,6 +95,11 @@ impl Stack {
         unsafe { ffi::luaL_checkstack(self.0, ffi::LUA_MINSTACK, c"too many values".as_ptr()) }
     }
 
+    /// Makes room for `count` more values. Returns false if Lua's stack cannot grow that far.
+    pub(super) fn try_reserve(&mut self, count: c_int) -> bool {
+        unsafe { ffi::lua_checkstack(self.0, count) != 0 }
+    }
+
     pub(super) fn truncate(&mut self, len: c_int) {
         unsafe { ffi::lua_settop(self.0, len) }
     }

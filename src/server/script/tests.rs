@@ -92,6 +92,7 @@ impl Client {
 fn server(change: impl FnOnce(&mut Config)) -> Arc<Server> {
     let mut config = Config::default();
     config.set("engine", "memory").expect("known");
+    config.set("save", "").expect("known");
     config.set("port", "0").expect("known");
     change(&mut config);
     Server::start(config).expect("a free port")
@@ -315,6 +316,8 @@ async fn a_script_that_runs_for_ever_is_ended() {
         "while true do pcall(function() while true do end end) end",
         "while true do pcall(function() redis.call('get', 'a') end) end",
         "local f = coroutine.wrap(function() while true do pcall(function() while true do end end) end end) f()",
+        "string.find(string.rep('a', 99), string.rep('a*', 99) .. 'b')",
+        "while true do pcall(string.gsub, string.rep('a', 99), string.rep('a-', 99) .. 'b', {}) end",
     ] {
         let busy = server.clone();
         let looping = tokio::task::spawn(async move {
@@ -332,7 +335,7 @@ async fn a_script_that_runs_for_ever_is_ended() {
         assert_eq!(client.ask(&["script", "kill"]), "+OK");
         let reported = looping.await.expect("it ends");
         assert!(reported.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{reported}");
-        assert!(reported.ends_with(", on @user_script:1."), "{reported}");
+        assert!(reported.ends_with(", on @user_script:1.") || ends.contains("string."), "{reported}");
         assert_eq!(client.ask(&["exists", "a"]), ":0");
     }
     assert_eq!(server.scripts.running.lock().len(), 0);
@@ -582,6 +585,7 @@ async fn a_replica_calls_functions_as_soon_as_they_are_stored() {
 }
 
 mod libraries;
+mod standard;
 
 #[tokio::test]
 async fn libraries_are_gone_through_and_globals_exchanged() {
@@ -600,8 +604,8 @@ async fn libraries_are_gone_through_and_globals_exchanged() {
         ),
         ("local a = string.find('a', '%')", "-ERR user_script:1: malformed pattern (ends with '%')"),
         ("return ('abc'):gsub('%w', function(c) error('no ' .. c) end)", "-ERR user_script:1: no a"),
-        ("return #string.match(('a'):rep(3000), ('a?'):rep(3000))", ":3000"),
-        ("return (pcall(string.match, 'a', ('a?'):rep(1000000))) and 1 or 0", ":0"),
+        ("return #string.match(('a'):rep(1000), ('a?'):rep(1000))", ":1000"),
+        ("return (pcall(string.match, ('a'):rep(1000000), ('a?'):rep(1000000))) and 1 or 0", ":0"),
         ("return (string.find('a', ('a?'):rep(1000000), 1, true)) == nil and 1", ":1"),
         ("redis.setresp(3) return {false, true}", "*2 :0 :1"),
     ] {

@@ -20,7 +20,7 @@ use mlua::{FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, 
 use super::host::{HostSlot, Invocation};
 use super::library::Library;
 use super::native::{Natives, bad_argument};
-use super::{api, bits, json, msgpack, pack};
+use super::{api, bits, json, msgpack, pack, standard};
 use crate::base::hash::{Map, scatter};
 use crate::base::memory_pool::ProcessMemory;
 use crate::env::{Env, Mono};
@@ -29,6 +29,12 @@ use crate::server::os::allocator;
 use aidb_engine::internal::SortedMap;
 
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// The longest source that is compiled. Lua's lexer overflows an integer on a token of 1 GiB (CVE-2025-46819).
+/// `loadstring` needs no such check, because its argument lives in the state.
+const SOURCE_BYTES_MAX: usize = MEMORY_BYTES_MAX;
+const _: () = assert!(SOURCE_BYTES_MAX < 1 << 29);
+/// The chunk name of `prelude.lua`.
+pub(super) const PRELUDE_NAME: &str = "=aikv";
 /// A state that holds more bytes than this after a script is discarded.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 /// Maximum amount of garbage that an idle state may keep.
@@ -307,12 +313,13 @@ impl Vm {
         let host = lua.create_table()?;
         let slot = Arc::<HostSlot>::default();
         api::define_host(&lua, &host, &control, &slot)?;
-        let (natives, settings) = Natives::new(&lua, control.clone());
+        let (natives, settings) = Natives::new(&lua, control.clone(), slot.clone());
+        host.raw_set("standard", natives.library(standard::FUNCTIONS)?)?;
         host.raw_set("bit", natives.library(bits::FUNCTIONS)?)?;
         host.raw_set("cjson", json::library(&natives, &settings)?)?;
         host.raw_set("cmsgpack", msgpack::library(&natives)?)?;
         host.raw_set("struct", natives.library(pack::FUNCTIONS)?)?;
-        let prelude = lua.load(include_str!("prelude.lua")).set_name("=aikv");
+        let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_NAME);
         let made: Table = prelude.call(host)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         let vm = Vm {
@@ -348,6 +355,9 @@ impl Vm {
 
     /// Compiles a script. The error is Lua's message.
     pub(super) fn compile(&self, name: &str, code: &[u8]) -> Result<Function, String> {
+        if code.len() > SOURCE_BYTES_MAX {
+            return Err(format!("the source is longer than {} MiB", SOURCE_BYTES_MAX >> 20));
+        }
         let chunk = self.lua.load(code).set_name(name).set_mode(ChunkMode::Text).set_environment(self.globals.clone());
         chunk.into_function().map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => message,

@@ -16,6 +16,7 @@ pub(crate) struct Talk {
 pub(crate) fn server() -> Arc<Server> {
     let mut config = Config::default();
     config.set("engine", "memory").unwrap();
+    config.set("save", "").unwrap();
     config.set("port", "0").unwrap();
     Server::start(config).unwrap()
 }
@@ -202,6 +203,7 @@ async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
 async fn any_stream_can_carry_a_session() {
     let mut config = Config::default();
     config.set("engine", "memory").unwrap();
+    config.set("save", "").unwrap();
     config.set("port", "0").unwrap();
     let server = Server::start(config).unwrap();
     let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();

@@ -20,10 +20,11 @@ use std::time::Duration;
 
 use aidb_command::internal::{TailPolicy, load_log};
 
+use super::dataset::Dataset;
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
-use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
+use crate::env::{Disk, Env, Mono};
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
@@ -84,6 +85,9 @@ pub(crate) struct Report {
 pub(crate) struct AppendOnlyLog {
     env: HostEnv,
     paths: LogPaths,
+    /// The RDB file that a start would load if there were no log.
+    dump: PathBuf,
+    dataset: Arc<Dataset>,
     databases: Arc<Databases<HostEnv>>,
     work: Mutex<Work>,
 }
@@ -114,7 +118,12 @@ impl Settings {
 impl AppendOnlyLog {
     /// Prepares the log for the empty `databases`. Nothing is written before
     /// [`begin_if_missing`](Self::begin_if_missing).
-    pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
+    pub(super) fn new(
+        env: HostEnv,
+        config: &Config,
+        databases: Arc<Databases<HostEnv>>,
+        dataset: Arc<Dataset>,
+    ) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
         let paths = LogPaths {
             data_dir,
@@ -122,7 +131,7 @@ impl AppendOnlyLog {
             file_name: config.value(setting::APPENDFILENAME),
         };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        Arc::new(AppendOnlyLog { env, paths, databases, work: Mutex::new(work) })
+        Arc::new(AppendOnlyLog { env, paths, dump: config.dump_path(), dataset, databases, work: Mutex::new(work) })
     }
 
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
@@ -149,17 +158,6 @@ impl AppendOnlyLog {
         }
         self.work.lock().busy = false;
         Ok(())
-    }
-
-    /// Returns the path of a log that was not loaded, unless it is known to be empty.
-    pub(super) fn left_out(&self) -> Option<PathBuf> {
-        self.check_names().ok()?;
-        let Ok(files) = Files::find(&self.env, &self.paths) else { return Some(self.paths.dir()) };
-        let has_data = |path: &PathBuf| {
-            let opened = self.env.disk().open(path, OpenMode::Read);
-            !opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes == 0)
-        };
-        files.paths(&self.paths).into_iter().rev().find(has_data)
     }
 
     /// Checks that the directory and file names have no path components.
@@ -362,9 +360,18 @@ impl AppendOnlyLog {
     }
 
     /// Creates a log for databases that may hold data; returns its size in bytes.
-    fn begin(&self, Settings { has_snapshot, has_timestamps, .. }: Settings) -> Result<u64> {
+    fn begin(&self, Settings { enabled, has_snapshot, has_timestamps, .. }: Settings) -> Result<u64> {
         self.check_names()?;
-        append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, has_timestamps)
+        // A crash may leave the new log complete, and the next start must not mistake it for an outdated one.
+        if enabled && Files::find(&self.env, &self.paths).is_ok_and(|files| files.is_empty()) {
+            self.dataset.note_files_agree(&self.dump)?;
+        }
+
+        let bytes = append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, has_timestamps)?;
+        if enabled {
+            self.dataset.note_logging();
+        }
+        Ok(bytes)
     }
 
     fn end(&self) -> Result<u64> {

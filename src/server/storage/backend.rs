@@ -13,6 +13,7 @@ use super::blocking::prefetch::{self, Wanted};
 use super::blocking::store::{AwaitReplication, YieldingStore};
 use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
+use super::dataset::Dataset;
 use super::lock_wait::{LockedOut, Turn};
 use super::opening::{cache_bytes, open_engine, open_error};
 use super::resync_room::Resyncs;
@@ -26,7 +27,7 @@ use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::string::format::PIECE_BYTES;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, OpenMode, take_device_reads};
+use crate::env::{Disk, Env, take_device_reads};
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, Statistics};
 use crate::planted;
@@ -47,6 +48,7 @@ pub(crate) struct Backend {
     groups: Vec<Arc<Databases<HostEnv>>>,
     /// The engine, unless the data is in memory.
     engine: Option<Arc<EngineStore<HostEnv>>>,
+    pub(crate) dataset: Arc<Dataset>,
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
     server_stats: Arc<Stats>,
@@ -79,6 +81,7 @@ impl Backend {
     /// [`load`](Self::load).
     pub(crate) fn open(
         config: &Config,
+        dataset: Arc<Dataset>,
         cluster: Option<&Arc<dyn Replicated>>,
         scripts: Arc<Scripts>,
         server_stats: Arc<Stats>,
@@ -97,10 +100,6 @@ impl Backend {
             (None, Some(store)) => vec![store.clone()],
             (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv).in_place())],
         };
-        if engine.is_none() && HostEnv.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
-            let dir = config.data_dir.display();
-            tracing::warn!(%dir, "ignoring the on-disk engine's data in the data directory: see --engine aidb");
-        }
 
         let count = stores.len();
         let common = cluster.map_or_else(Arc::<Common>::default, |cluster| cluster.common());
@@ -130,7 +129,7 @@ impl Backend {
             Some(dir) => HostEnv.disk().free_space(dir).unwrap_or(u64::MAX),
             None => system_memory::allowed_bytes(&HostEnv).unwrap_or(u64::MAX),
         });
-        let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
+        let appending = AppendOnlyLog::new(HostEnv, config, databases.clone(), dataset.clone());
         let has_own_engine = engine.is_some() && cluster.is_none();
         let aside = has_own_engine.then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
         if let Some(store) = &engine {
@@ -157,6 +156,7 @@ impl Backend {
             are_caches_shrunk: AtomicBool::new(false),
             aside: Mutex::new(aside.filter(|aside| aside.bytes().is_some()).map(Arc::new)),
             engine,
+            dataset,
             appending,
             scripts,
             server_stats,
@@ -485,6 +485,7 @@ impl Backend {
         self.process_limit.store(allowed_bytes.unwrap_or(0), Ordering::Relaxed);
         databases.set_collected_bytes_max(config.collected_bytes_max(allowed_bytes));
         databases.set_changed_bytes_max(config.changed_bytes_max(allowed_bytes));
+        self.dataset.adopt(config);
         self.appending.adopt(config);
 
         let Some(engine) = self.engine() else { return };

@@ -5,14 +5,9 @@
 
 use std::sync::Arc;
 
-use super::backend::Backend;
 use crate::base::ErrorKind;
 use crate::lsm::Engine;
-use crate::server::config::Config;
-use crate::server::config::external::keys;
-use crate::server::error::ServerError;
 use crate::server::host::{Host, HostEnv, Mutex, Runtime};
-use aidb_command::internal::{DatabasesExt, uncovered_files};
 
 /// The progress of the current or most recent compaction.
 #[derive(Clone, Debug, Default)]
@@ -105,22 +100,5 @@ impl ManualCompaction {
 
     pub(crate) fn progress(&self) -> CompactionProgress {
         self.0.lock().clone()
-    }
-}
-
-/// Drops the part of the backlog that has an old encryption key, and warns of files that the current key does not cover.
-pub(crate) fn finish_key_rotation(backend: &Backend, config: &Config) {
-    let finish = || -> Result<_, ServerError> {
-        let Some(keys) = keys(&HostEnv, &config.key_file)? else { return Ok(Vec::new()) };
-        backend.databases().drop_old_backlog_keys();
-        Ok(uncovered_files(&HostEnv, &config.data_dir, &keys)?)
-    };
-    match finish() {
-        Ok(files) => {
-            for file in files {
-                tracing::warn!("COMPACT does not encrypt everything with the current key: {file}");
-            }
-        }
-        Err(why) => tracing::warn!(error = %why, "cannot tell whether all files use the current encryption key"),
     }
 }

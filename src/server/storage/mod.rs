@@ -11,7 +11,7 @@
 //! | `resident`, `snapshots` | acts before the process is killed; ends snapshots that pin too much |
 //! | `maxdisk`, `resync_room` | the size limit for data on disk, and its eviction; fits a full resync beside it |
 //! | `name_index` | builds and removes the index of key names |
-//! | `other_engine` | refuses to start empty next to the other engine's data |
+//! | `dataset` | what the data directory remembers, and the starts that contradict it |
 
 use std::sync::Arc;
 
@@ -31,6 +31,8 @@ pub(crate) mod backend;
 pub(crate) mod blocking;
 pub(super) mod budget;
 pub(crate) mod compact;
+pub(crate) mod dataset;
+pub(crate) mod encryption;
 pub(crate) mod footprint;
 pub(crate) mod leadership;
 pub(crate) mod loading;
@@ -39,7 +41,6 @@ pub(crate) mod maxdisk;
 pub(crate) mod maxmemory;
 pub(crate) mod name_index;
 pub(crate) mod opening;
-pub(crate) mod other_engine;
 pub(crate) mod pressure;
 pub(crate) mod quick_scripts;
 pub(crate) mod resident;

@@ -1,7 +1,7 @@
 //! RDB snapshots: `SAVE`, `BGSAVE`, save points, `DEBUG RELOAD`, the shutdown snapshot, and their `INFO` statistics.
 //!
 //! A snapshot reads a frozen view on a blocking thread, so clients keep running. The memory engine loads the file at
-//! the next startup, whereas for the disk engine it is only an export. In a cluster, any node can save all slots at a
+//! the next startup unless it has an append-only file, whereas for the disk engine it is only an export. In a cluster, any node can save all slots at a
 //! consistent point in time.
 //!
 //! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails, is
@@ -158,7 +158,9 @@ impl Saves {
             env.reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-            self.settings.get().warn_if_unencrypted(path);
+            if self.backend.engine().is_none() && self.backend.databases().command_log().is_none() {
+                self.backend.dataset.note_snapshot_only()?;
+            }
             let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
             let total = local_keys.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let on_progress = &mut |written| {
@@ -213,8 +215,7 @@ impl Saves {
     /// Applies changed settings.
     pub(crate) fn adopt(&self, config: &Config) {
         let stops = config.value(setting::STOP_WRITES_ON_BGSAVE_ERROR);
-        let relies_on_snapshots = config.engine == EngineKind::Memory && !config.save_points.is_empty();
-        self.stops_writes.store(stops && relies_on_snapshots, Ordering::Relaxed);
+        self.stops_writes.store(stops && config.relies_on_snapshots(), Ordering::Relaxed);
         self.update_write_refusal();
     }
 
@@ -246,6 +247,7 @@ impl Saves {
     /// Marks a snapshot as running and returns a function that yields the change count and the view. With `freeze_now`,
     /// a single group's data is frozen immediately.
     fn begin(&self, freeze_now: bool) -> Result<impl FnOnce() -> Result<(u64, View)> + Send + use<>, ReplyError> {
+        self.settings.get().check_plaintext_file("an RDB file").map_err(ReplyError::because)?;
         let take_view = self.cluster.clone().map(|cluster| cluster.prepare_view(self.options())).transpose()?;
         let mut progress = self.progress.lock();
         if progress.began.is_some() || self.stopping.load(Ordering::Acquire) {
@@ -335,7 +337,7 @@ impl Saves {
     /// Starts a snapshot if a save point is due. Called periodically.
     pub(crate) fn check_save_points(self: &Arc<Self>) {
         let config = self.settings.get();
-        if config.engine != EngineKind::Memory || config.save_points.is_empty() {
+        if config.save_points().is_empty() {
             return;
         }
 
@@ -343,14 +345,13 @@ impl Saves {
         let changes = self.unsaved_changes();
         let now = HostEnv.now();
         let age = (HostEnv.wall().0 / 1_000_000).saturating_sub(progress.last_seconds);
-        let is_due = config.save_points.iter().any(|point| changes >= point.changes && age >= point.seconds);
+        let is_due = config.save_points().iter().any(|point| changes >= point.changes && age >= point.seconds);
         let waited = |delay| progress.failed.is_none_or(|failed| now.since(failed) > delay);
         let is_stuck = progress.failed.is_some() && self.stops_writes.load(Ordering::Relaxed);
         let may_try = is_due && waited(RETRY_DELAY) || is_stuck && waited(STUCK_RETRY_DELAY);
-        if may_try && progress.began.is_none() {
+        // If this fails, another snapshot has just started, another node has to save, or the next attempt reports why.
+        if may_try && progress.began.is_none() && self.save_in_background(false).is_ok() {
             tracing::info!(%changes, seconds = %age, "save point reached: saving");
-            // Ignore the result: either another snapshot has just started, or the next attempt reports the failure.
-            let _ = self.save_in_background(false);
         }
     }
 
@@ -375,9 +376,8 @@ impl Saves {
         if !plan.exchanged() || self.cluster.is_some() {
             return false;
         }
-        let config = self.settings.get();
-        let relies_on_snapshots = config.engine == EngineKind::Memory && !config.save_points.is_empty();
-        relies_on_snapshots && (has_flushed || self.backend.keyspace().iter().all(|(keys, _)| *keys == 0))
+        self.settings.get().relies_on_snapshots()
+            && (has_flushed || self.backend.keyspace().iter().all(|(keys, _)| *keys == 0))
     }
 
     /// Writes a snapshot if `saves` is set, then reloads the data from the file. If clients write in between, both
@@ -448,15 +448,28 @@ impl Saves {
         }
         let config = self.settings.get();
         let requested = *self.shutdown_override.lock();
-        requested.unwrap_or(config.engine == EngineKind::Memory && !config.save_points.is_empty())
+        requested.unwrap_or(config.relies_on_snapshots())
     }
 
     /// Interrupts any running snapshot and writes the final one if needed. Call this once clients can no longer write.
     pub(crate) fn save_finally(&self) {
         self.stop();
-        if self.saves_at_end() && (self.unsaved_changes() > 0 || self.progress().saves == 0) {
-            // Ignore the result: the error is logged, and the previous file is still intact.
-            let _ = self.save_last();
+        let config = self.settings.get();
+        // The disk engine does not need the file, so it saves only here, where a failure cannot prevent the shutdown.
+        let is_due =
+            self.cluster.is_none() && !config.save_points().is_empty() && self.shutdown_override.lock().is_none();
+        if !(self.saves_at_end() || is_due && self.loading.is_over()) {
+            return;
+        }
+
+        // A failure is logged, and the previous file is still intact.
+        let is_saved = self.unsaved_changes() == 0 && self.progress().saves > 0 || self.save_last().is_ok();
+        let has_current_log = self.backend.databases().command_log().is_some_and(|log| log.sync().is_ok());
+        if is_saved
+            && has_current_log
+            && let Err(error) = self.backend.dataset.note_files_agree(&config.dump_path())
+        {
+            tracing::info!(%error, "cannot record that the RDB file is current");
         }
     }
 }
@@ -474,27 +487,7 @@ pub(crate) fn load_at_start(
 ) -> Result<Loaded, ServerError> {
     let path = config.dump_path();
     let has_log = backend.databases().command_log().is_some();
-    let is_empty = || backend.keyspace().iter().all(|(keys, _)| *keys == 0);
-    if config.engine == EngineKind::Aidb && exists(env, &path) && is_empty() {
-        tracing::warn!(path = %path.display(), "the RDB file is not loaded by the aidb engine: use `aidb import`");
-    }
-    if config.engine == EngineKind::Aidb && is_empty() && config.has_aof() {
-        tracing::warn!(dir = %config.data_dir.display(), "the AOF is not loaded by the aidb engine: use `aidb import`");
-    }
-    if config.engine != EngineKind::Memory || has_log {
-        return Ok(Loaded::default());
-    }
-
-    if let Some(log) = backend.appending().left_out() {
-        tracing::warn!(
-            aof = %log.display(),
-            rdb = %path.display(),
-            "the append-only file is not loaded, since appendonly is no, so writes newer than the RDB file may \
-             be missing; to load it, stop the server with SHUTDOWN NOSAVE and start it with --appendonly yes"
-        );
-    }
-
-    if !exists(env, &path) {
+    if config.engine != EngineKind::Memory || has_log || !config.has_file(&config.dbfilename) {
         return Ok(Loaded::default());
     }
 
@@ -515,9 +508,4 @@ pub(crate) fn load_at_start(
     })?;
     tracing::info!(keys = %loaded.keys, path = %path.display(), "loaded the RDB file");
     Ok(loaded)
-}
-
-fn exists(env: &HostEnv, path: &Path) -> bool {
-    let opened = env.disk().open(path, crate::env::OpenMode::Read);
-    !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
 }

@@ -1,14 +1,15 @@
 //! Connects to a master, over TLS if `tls-replication` is on.
 //!
-//! As in Redis, the master's certificate has to be signed by a CA of `tls-ca-cert-file`, and its name is not checked:
-//! masters change, and `REPLICAOF` often has an address.
+//! The master's certificate has to be signed by a CA of `tls-ca-cert-file`, and to name the host in `REPLICAOF` or
+//! `tls-master-name`. Every client has a certificate from that CA too, so the signature alone would let any of them
+//! receive `masterauth`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::{fmt, io};
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -22,6 +23,9 @@ use super::{OneCertificate, Tls, reason};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime, TcpStream, resolve};
 
+/// The value of `tls-master-name` that accepts any certificate from a trusted CA.
+const ANY_NAME: &str = "*";
+
 /// A plaintext or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -34,8 +38,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// Fails if the server is unreachable or the handshake fails.
 pub(crate) async fn connect(tls: &Tls, source: Option<IpAddr>, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
     let (stream, address) = connect_from(source, host, port).await?;
-    let Some(config) = tls.context().client.clone() else { return Ok(Box::new(stream)) };
-    let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::IpAddress(address.ip().into()));
+    let context = tls.context();
+    let Some(config) = context.client.clone() else { return Ok(Box::new(stream)) };
+    let name = if ["", ANY_NAME].contains(&&*context.master_name) { host } else { &context.master_name };
+    let name = ServerName::try_from(name.to_owned()).unwrap_or(ServerName::IpAddress(address.ip().into()));
     let connected = TlsConnector::from(config).connect(name, stream).await;
     let stream = connected.map_err(|error| io::Error::new(error.kind(), format!("TLS: {}", reason(&error))))?;
     Ok(Box::new(stream))
@@ -55,17 +61,22 @@ async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Resu
 /// Builds the TLS client configuration, with `identity` as the client certificate.
 ///
 /// # Errors
-/// Fails if no CA is configured to verify the master.
+/// Fails if no CA is configured to verify the master, or if `master_name` is malformed.
 pub(super) fn config(
     provider: &Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
     identity: Option<&Identity>,
     authorities: Option<&Authorities>,
+    master_name: &str,
 ) -> Result<Arc<ClientConfig>, ServerError> {
+    if !["", ANY_NAME].contains(&master_name) && ServerName::try_from(master_name).is_err() {
+        return Err(failure!("tls-master-name: {master_name:?} is neither a host name nor an IP address"));
+    }
     let authorities = authorities.ok_or(
         "tls-replication needs tls-ca-cert-file or tls-ca-cert-dir, the CA that signs the master's certificate",
     )?;
-    let verifier = ByChain {
+    let verifier = MasterCheck {
+        checks_name: master_name != ANY_NAME,
         roots: authorities.roots.clone(),
         listed: authorities.certificates.clone(),
         algorithms: provider.signature_verification_algorithms,
@@ -90,28 +101,32 @@ impl ResolvesClientCert for OneCertificate {
     }
 }
 
-/// Accepts a trusted CA's certificate or one signed by it, without checking the host name.
-struct ByChain {
+/// Accepts a trusted CA's certificate or one signed by it.
+struct MasterCheck {
+    checks_name: bool,
     roots: Arc<RootCertStore>,
     listed: Listed,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl fmt::Debug for ByChain {
+impl fmt::Debug for MasterCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ByChain").field("roots", &self.roots.len()).finish_non_exhaustive()
+        f.debug_struct("MasterCheck").field("roots", &self.roots.len()).finish_non_exhaustive()
     }
 }
 
-impl ServerCertVerifier for ByChain {
+impl ServerCertVerifier for MasterCheck {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
+        name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.checks_name {
+            verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+        }
         if self.listed.has(end_entity, now) {
             return Ok(ServerCertVerified::assertion());
         }

@@ -70,6 +70,8 @@ struct Renewal {
 pub(super) struct Context {
     pub(crate) server: Option<Arc<ServerConfig>>,
     client: Option<Arc<ClientConfig>>,
+    /// The value of `tls-master-name`.
+    master_name: String,
     certificates: Certificates,
 }
 
@@ -116,7 +118,8 @@ impl Context {
 
         if has_links {
             let own = client.as_ref().or(server.as_ref());
-            context.client = Some(link::config(&provider, &versions, own, authorities.as_ref())?);
+            context.master_name = config.value(setting::TLS_MASTER_NAME);
+            context.client = Some(link::config(&provider, &versions, own, authorities.as_ref(), &context.master_name)?);
         }
 
         if has_port {
@@ -185,6 +188,9 @@ impl Tls {
 /// Explains why a handshake failed.
 pub(crate) fn reason(error: &io::Error) -> String {
     let text = error.to_string();
+    if text.contains("not valid for name") || text.contains("NotValidForName") {
+        return format!("{text}; reissue it with that name in its subjectAltName, or set tls-master-name");
+    }
     let known = [
         ("UnsupportedCertVersion", "its certificate has version 1: reissue it with `openssl x509 -req -extfile`"),
         ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),

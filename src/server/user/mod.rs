@@ -125,6 +125,11 @@ impl User {
         self.selectors.iter().any(Selector::is_all)
     }
 
+    /// Returns true if a client needs a password to log in as this user, or is restricted afterwards.
+    pub(super) fn is_protected(&self) -> bool {
+        !(self.is_open() && self.is_all())
+    }
+
     /// Checks permissions for a request that has passed the arity check.
     #[inline]
     pub(crate) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {

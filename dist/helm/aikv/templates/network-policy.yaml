@@ -1,5 +1,5 @@
 {{- if and (eq .Values.mode "cluster") .Values.tls.secretName }}
-# Cluster nodes cannot close their plaintext ports, which require no certificate, so restrict those to other nodes.
+# The preStop hook needs a node's plaintext ports, which require no certificate, so restrict those to other nodes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

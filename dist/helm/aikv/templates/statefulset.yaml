@@ -53,13 +53,17 @@ spec:
       containers:
         - name: aikv
           {{- include "aikv.containerDefaults" . | nindent 10 }}
-          {{- if or $readsNodeZone $recovers }}
+          {{- if or .Values.zones $recovers }}
           command:
             - bash
             - -c
             - |
               {{- if $readsNodeZone }}
               {{- include "aikv.script" (list . "find-zone.sh") | nindent 14 }}
+              {{- end }}
+              {{- if .Values.zones }}
+              # A missing zone label yields an empty variable, which the server rejects.
+              [ -n "$AIKV_AVAILABILITY_ZONE" ] || unset AIKV_AVAILABILITY_ZONE
               {{- end }}
               {{- if $recovers }}
               [ "$POD_NAME" != {{ $name }}-{{ .Values.cluster.recoverAt }} ] || set -- "$@" --cluster-recover
@@ -88,9 +92,7 @@ spec:
             {{- if .Values.tls.clientCertificates }}
             - --tls-ca-cert-file=/etc/aikv/tls/ca.crt
             {{- end }}
-            {{- if not $hasPlaintextPort }}
-            - --port=0
-            {{- end }}
+            - --port={{ if $hasPlaintextPort }}6379{{ else }}0{{ end }}
             {{- end }}
             {{- if $backups.target }}
             - {{ printf "--backup-target=%s" $backups.target | quote }}
@@ -110,6 +112,10 @@ spec:
             {{- end }}
             {{- if .Values.zones }}
             - { name: AIKV_AVAILABILITY_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
+            {{- end }}
+            {{- if $backups.target }}
+            # A variable, because images before 0.6.0 ignore it but would reject the flag.
+            - { name: AIKV_BACKUP_NAME, value: {{ printf "%s/%s" .Release.Namespace .Release.Name | quote }} }
             {{- end }}
             {{- if $readsNodeZone }}
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }

@@ -1,7 +1,7 @@
 //! A transaction or script is atomic if the disk fills up while it runs, both before and after a restart.
 
 use crate::server::{Client, serve};
-use aidb::env::Env;
+use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb_sim::story::{told, world};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, WorldConfig, run};
@@ -104,7 +104,12 @@ fn count_rejections(config: &WorldConfig, flags: &str, loss: Option<Loss>) -> us
 
         let while_full = serve(harness, flags, ROUND_PAUSE, committed_rounds).ok().flatten();
         harness.set_faults(false);
-        let healed = serve(harness, flags, ROUND_PAUSE, committed_rounds).unwrap().unwrap();
+        let healed = serve(harness, flags, ROUND_PAUSE, committed_rounds).or_else(|refusal| {
+            assert!(loss.is_some(), "{refusal}");
+            truncate_at_hole(harness, &refusal);
+            serve(harness, flags, ROUND_PAUSE, committed_rounds)
+        });
+        let healed = healed.unwrap().unwrap();
         assert!(while_full.is_none_or(|rounds| rounds == healed));
 
         // With `everysec`, a sync that fails for lack of space loses as much as a power loss.
@@ -119,6 +124,16 @@ fn count_rejections(config: &WorldConfig, flags: &str, loss: Option<Loss>) -> us
     });
     assert_eq!(outcome.violation, None, "{flags}, {:?}, {:?}, {loss:?}", config.plan, config.faults);
     rejections
+}
+
+/// Follows the advice of a server whose AOF has lost some unsynced sectors and kept later ones.
+fn truncate_at_hole(harness: &mut Harness, refusal: &str) {
+    let (_, advice) = refusal.split_once("truncate it to ").expect(refusal);
+    let bytes = advice.split(' ').next().unwrap().parse().unwrap();
+    harness.run_process(move |env| {
+        let path = "/data/appendonlydir/appendonly.aof.1.incr.aof".as_ref();
+        env.disk().open(path, OpenMode::ReadWrite).unwrap().truncate(bytes).unwrap();
+    });
 }
 
 fn is_success(reply: &str) -> bool {

@@ -59,6 +59,10 @@ fn detectable_corruption(
     }
 
     let is_rdb = path.ends_with(".rdb");
+    let is_checked_log = path.ends_with(".incr.aof") && file.durable.starts_with(b"#CRC:start");
+    if is_checked_log && harm == Harm::Flip {
+        return Some((harm, thousandths));
+    }
     let lacks_checksum = path.contains(".aof") && !is_rdb || is_rdb && file.durable.ends_with(&[0; RDB_CHECKSUM_BYTES]);
     if lacks_checksum {
         return Some((Harm::BadSector, thousandths));

@@ -14,9 +14,7 @@ use super::shared::{Shared, State, ns_after, world};
 use crate::check::redis::reply::Reply;
 use crate::check::server::{CheckResult, Content};
 use crate::profile::steps::StepId;
-use crate::roll;
 use aidb::env::Env;
-use aidb::repository::restore::RESTORE_FILE;
 
 /// Checks a node's initial `content` if it was expected to restore a backup.
 pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> CheckResult {
@@ -28,13 +26,10 @@ pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> Check
 }
 
 impl Client {
-    /// Rolls the master back to an earlier disk copy that contains the restore marker file.
+    /// Rolls the master back to an earlier copy of its disk, which has no sign of being one.
     pub(super) fn restore_master(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);
-        let mut backup = world().disks[usize::from(master)].borrow().clone();
-        let restore_id = format!("{:016x}\n", roll(step.into(), "restore", 0));
-        backup.put(&format!("/data/{RESTORE_FILE}"), restore_id.as_bytes());
-
+        let backup = world().disks[usize::from(master)].borrow().clone();
         self.write_after_backup(step, master);
         if self.replace_disk(master, Some(backup)) {
             self.restart_restored_master(step, master);

@@ -46,6 +46,7 @@ const RULES: &[&str] = &[
     "a server reports the memory that it holds",
     "a server that rejects writes is not ready",
     "a standby cluster refuses a replaced master",
+    "a start with a forgotten setting is refused",
     "a surviving node leaves no outcome unknown",
     "a trouble begins",
     "a write is synced in time",

@@ -91,6 +91,8 @@ pub(super) struct NodeState {
     pub(super) master: Option<u8>,
     /// The most recent exit error, for use in failure reports.
     pub(super) last_error: Option<String>,
+    /// Whether the operator has given the node settings that it must refuse.
+    pub(super) is_misconfigured: bool,
     /// The process's databases and, in a cluster, each group's applied data.
     pub(super) databases: Vec<Weak<Databases<SimEnv>>>,
     pub(super) applied: Vec<Rc<AppliedData>>,

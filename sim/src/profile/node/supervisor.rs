@@ -353,6 +353,7 @@ fn may_fail(shared: &Shared, node: u8) -> bool {
         (node_state.origin != Origin::Initial || node_state.is_replaced) && !node_state.has_served
     });
     (is_joining && shared.topology().is_cluster())
+        || shared.node(node, |node_state| node_state.is_misconfigured)
         || is_exempt(DISK, Nodes::One(node), process.clone())
         || is_exempt(&[Cause::Move], Nodes::One(node), process)
 }

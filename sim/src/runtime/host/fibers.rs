@@ -118,10 +118,6 @@ impl Runtime for Fibers {
         poll_fn(yield_once).await;
     }
 
-    fn stack_bytes() -> usize {
-        host::STACK_BYTES
-    }
-
     fn now() -> Instant {
         Instant(Mono(host::now_ns()))
     }

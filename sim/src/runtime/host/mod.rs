@@ -17,7 +17,6 @@ mod machine;
 mod task;
 mod tcp;
 
-pub use crate::runtime::fiber::STACK_BYTES;
 #[cfg(feature = "replicated-map")]
 pub use fibers::Fibers;
 pub use heap::CountingAllocator;

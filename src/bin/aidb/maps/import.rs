@@ -36,8 +36,11 @@ pub(crate) struct Import {
     /// Drops the map's indexes, which the application rebuilds when it next opens the map.
     #[arg(long)]
     rebuild_indexes: bool,
-    /// Fails, instead of warning, if the input has fewer entries than its header announces, as after a killed export.
+    /// Imports the entries even if there are fewer than the header announces, as after a killed or edited export.
     #[arg(long)]
+    allow_incomplete: bool,
+    /// Fails if entries are missing, which is the default.
+    #[arg(long, conflicts_with = "allow_incomplete")]
     require_complete: bool,
     #[command(flatten)]
     keys: KeyFile,
@@ -49,7 +52,7 @@ trait Input: BufRead + Seek {}
 impl<T: BufRead + Seek> Input for T {}
 
 pub(crate) fn import(options: &Import) -> Result<(), String> {
-    let Import { dir, map, file, rebuild_indexes, require_complete, keys } = options;
+    let Import { dir, map, file, rebuild_indexes, allow_incomplete, keys, .. } = options;
     let mut input = open_input(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let is_new = !dir.exists() || fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
     let stored = if is_new { None } else { MapFormats::read(&open_view(dir, None, keys)?, map).map_err(error_text)? };
@@ -61,16 +64,12 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     }
     let InputSummary { formats, missing_entries } = read_entries(&mut *input, map, stored, &mut |_| Ok(()))
         .map_err(|error| format!("{}: {error}; nothing was imported", file.display()))?;
-    if missing_entries > 0 {
-        let problem = format!(
+    if missing_entries > 0 && !allow_incomplete {
+        return Err(format!(
             "{}: {missing_entries} of the entries that the header announces are missing, so the export was interrupted or \
-             edited",
+             edited; nothing was imported, but --allow-incomplete imports the rest",
             file.display()
-        );
-        if *require_complete {
-            return Err(format!("{problem}; nothing was imported"));
-        }
-        eprintln!("warning: {problem}; --require-complete makes this an error");
+        ));
     }
 
     let db =

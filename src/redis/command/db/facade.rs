@@ -297,8 +297,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Uses up a cluster group's consent, and records the master's `restore` ID if it is known, unless `term` is over.
-    pub(crate) fn note_followed(&self, term: u64, restore: Option<u64>) -> Result<()> {
-        self.following.note_followed(&self.locks, term, restore)
+    pub(crate) fn note_followed(&self, term: u64, cluster: Option<u64>) -> Result<()> {
+        self.following.note_followed(&self.locks, term, cluster)
     }
 
     /// Resumes replication from the master recorded in the group's data, if any. A new leader calls this before serving

@@ -4,6 +4,9 @@
 //! aborts the transfer unless the operator has listed the type, in which case its keys and commands are skipped and
 //! counted.
 //!
+//! **Omissions.** Search indexes, other data that modules keep beside the keys, and KeyDB's member TTLs cannot be
+//! copied. A replica skips them with a warning, because its master keeps them, but a load from a file can refuse them.
+//!
 //! **Bloom filter defaults.** Redis replicates `BF.ADD` verbatim, so the parameters of an implicitly created filter
 //! appear in neither the stream nor the log. Such filters get the local defaults, and are counted.
 
@@ -12,7 +15,7 @@ use aidb_engine::internal::logging;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 /// A Redis data type that this server does not support.
 struct ForeignTypeInfo {
@@ -137,6 +140,7 @@ pub struct ModuleSettings {
     keys: [AtomicU64; FOREIGN.len()],
     commands: [AtomicU64; FOREIGN.len()],
     index_commands: AtomicU64,
+    refuses_omissions: AtomicBool,
     error_rate_bits: AtomicU64,
     capacity: AtomicU64,
     expansion: AtomicU32,
@@ -156,6 +160,7 @@ impl ModuleSettings {
             keys: [const { AtomicU64::new(0) }; _],
             commands: [const { AtomicU64::new(0) }; _],
             index_commands: AtomicU64::new(0),
+            refuses_omissions: AtomicBool::new(false),
             error_rate_bits: AtomicU64::new(BloomDefaults::USUAL.error_rate.to_bits()),
             capacity: AtomicU64::new(BloomDefaults::USUAL.capacity),
             expansion: AtomicU32::new(BloomDefaults::USUAL.expansion),
@@ -166,6 +171,22 @@ impl ModuleSettings {
     /// Sets the types to skip.
     pub fn leave_out(&self, types: ForeignTypes) {
         self.left_out.store(types.0, Relaxed);
+    }
+
+    /// Makes a load fail if it would skip anything but the types that are [left out](Self::leave_out).
+    pub fn refuse_omissions(&self, refuses: bool) {
+        self.refuses_omissions.store(refuses, Relaxed);
+    }
+
+    /// Checks that a load may skip `what`.
+    pub(in crate::command) fn check_omission(&self, what: impl fmt::Display) -> Result<(), String> {
+        if !self.refuses_omissions.load(Relaxed) {
+            return Ok(());
+        }
+        Err(format!(
+            "{what} cannot be loaded; to load the rest, pass --allow-incomplete to `aidb import`, or `--confirm \
+             incomplete-load` to aikv"
+        ))
     }
 
     pub(in crate::command) fn leaves_out(&self, foreign: ForeignType) -> bool {
@@ -202,6 +223,7 @@ impl ModuleSettings {
     pub(in crate::command) fn skips(&self, args: &[&[u8]]) -> Result<bool, String> {
         let name = args[0].escape_ascii();
         if only_defines_index(args) {
+            self.check_omission(format_args!("'{name}' defines a search index, which"))?;
             self.index_commands.fetch_add(1, Relaxed);
             logging::warn!(command = %name, "skipping command: this server has no search indexes");
             return Ok(true);

@@ -380,7 +380,8 @@ fn a_removal_that_is_too_large_to_replicate_forces_a_full_resync() {
         assert!(reader.is_cut_off() && stream.written() > offset, "{large}");
 
         let (position, history) = client.databases.stream_state().unwrap().unwrap();
-        assert!(!history.includes(ID, offset), "a restart must not let replicas resume either");
+        assert!(stream.resume(ID, offset).is_none(), "no replica may resume across the removal");
+        assert!(history.includes(ID, offset) && !history.includes(ID, offset + 1), "its data is still included");
         let (_, mut reader) = stream.resume(history.id, position.offset).unwrap();
         client.reply("SET later 1");
         assert_eq!(reader.read(&mut Vec::new(), 99), Ok(true));

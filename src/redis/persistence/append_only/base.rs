@@ -7,7 +7,7 @@
 //! RDB files preserve them.
 
 use super::append::AppendFile;
-use super::format::{put_argument, put_command, put_count};
+use super::format::{put_argument, put_checksum, put_command, put_count};
 use crate::base::Result;
 use crate::env::Env;
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
@@ -195,6 +195,7 @@ impl<E: Env> CommandFile<E> {
         if self.out.len() <= bytes_max {
             return Ok(());
         }
+        put_checksum(&mut self.out, self.file.bytes() == 0);
         self.guard.admit(&self.dir, self.out.len())?;
         self.file.append(&self.out)?;
         self.out.clear();

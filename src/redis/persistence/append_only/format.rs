@@ -3,10 +3,15 @@
 //! ```text
 //! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n      a command: how many arguments, then each with its length
 //! #TS:1700000000\r\n                                   an annotation between commands, which readers skip
+//! #CRC:start\r\n                                       the bytes that follow have checksums
+//! #CRC:1c291ca3\r\n                                    the CRC-32 of all bytes since the previous `#CRC` line
 //! ```
 //!
-//! Numbers are unsigned decimals. There is no checksum, so only the lengths can reveal errors. An incomplete last
-//! command, or zeros up to the end of the file, mean that the log is torn. Any other error means that it is corrupt.
+//! Numbers are unsigned decimals. An incomplete last command, or zeros up to the end of the file, mean that the log is
+//! torn. Any other error means that it is corrupt.
+//!
+//! A server ends every append with a checksum, and begins its first one to a file with `#CRC:start`. Because a checksum
+//! follows what it covers, Redis can truncate the file at any command and append to it.
 //!
 //! **Limits:** 2^31 - 1 arguments of 4 GiB each; a comment of 1,024 bytes. Memory is allocated only for bytes that
 //! exist.
@@ -21,6 +26,8 @@ const DIGITS_MAX: usize = 10;
 const ARGS_MAX: u64 = i32::MAX as u64;
 const ARGUMENT_BYTES_MAX: u64 = u32::MAX as u64;
 const ANNOTATION_BYTES_MAX: usize = 1024;
+pub(super) const CHECKSUM_PREFIX: &[u8] = b"#CRC:";
+pub(super) const CHECKSUM_START: &[u8] = b"#CRC:start\r\n";
 
 /// Appends a command.
 pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
@@ -33,6 +40,24 @@ pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
 /// Appends a timestamp annotation, in seconds since 1970, for the commands that follow.
 pub fn put_date(out: &mut Vec<u8>, seconds: u64) {
     out.extend_from_slice(format!("#TS:{seconds}\r\n").as_bytes());
+}
+
+/// Returns the annotation that follows bytes with this checksum.
+pub(super) fn checksum_line(crc: u32) -> [u8; 15] {
+    let mut line = *b"#CRC:00000000\r\n";
+    for (digit, shift) in line[CHECKSUM_PREFIX.len()..].iter_mut().zip((0..32).step_by(4).rev()) {
+        *digit = b"0123456789abcdef"[(crc >> shift & 15) as usize];
+    }
+    line
+}
+
+/// Appends the checksum of `items`. They start a new chain of checksums if they are a writer's first in the file.
+pub(super) fn put_checksum(items: &mut Vec<u8>, is_first: bool) {
+    let line = checksum_line(crc32fast::hash(items));
+    items.extend_from_slice(&line);
+    if is_first {
+        items.splice(..0, CHECKSUM_START.iter().copied());
+    }
 }
 
 /// Starts a command with `args` arguments, including its name.

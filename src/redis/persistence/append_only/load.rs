@@ -342,9 +342,10 @@ impl Tail {
             TailKind::Truncated | TailKind::Zeroed if policy.allow_torn => Ok(()),
             // Redis counts zeros as corruption, so its limit covers them.
             TailKind::Zeroed if is_below_limit => Ok(()),
-            TailKind::Truncated | TailKind::Zeroed => {
-                Err(self.error(path, "; set aof-load-truncated yes to discard it and load the rest"))
-            }
+            TailKind::Truncated | TailKind::Zeroed => Err(self.error(
+                path,
+                "; set aof-load-truncated yes to discard it and load the rest, or import with --allow-incomplete",
+            )),
             TailKind::Corrupt(_) if is_below_limit => {
                 let file = path.display();
                 logging::warn!(%file, offset = %start, bytes = %unparsed_bytes, "discarding a corrupt tail of the AOF");

@@ -147,14 +147,14 @@ pub fn logs_in(disk: &impl Disk, data_dir: &Path, dir_name: &str) -> Result<Vec<
     Ok(logs)
 }
 
-/// Returns a warning about the logs next to `file` or its link target, which is about to be loaded without them.
-pub fn warning_about_other_logs(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
+/// Returns why `file` must not be loaded unasked, if there are logs next to it or to its link target.
+pub fn objection_to_other_logs(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
     // `locate_log` reports a link that cannot be followed.
     let target = disk.link_target(file).ok().flatten();
-    warning_about_neighbors(disk, file, dir_name).or_else(|| warning_about_neighbors(disk, &target?, dir_name))
+    objection_to_neighbors(disk, file, dir_name).or_else(|| objection_to_neighbors(disk, &target?, dir_name))
 }
 
-fn warning_about_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
+fn objection_to_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
     let file = disk.absolute(file);
     let dir = file.parent()?;
     let name = file.file_name()?.to_string_lossy();
@@ -172,10 +172,7 @@ fn warning_about_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Opt
     };
     let others: Vec<_> = logs.iter().filter(|log| !is_own(log)).map(|log| log.display().to_string()).collect();
     (!others.is_empty()).then(|| {
-        format!(
-            "loading only {name}, although the AOF next to it may have newer writes: to load that instead, specify {}",
-            others.join(" or ")
-        )
+        format!("the AOF next to {name} may have newer writes: to load that instead, specify {}", others.join(" or "))
     })
 }
 

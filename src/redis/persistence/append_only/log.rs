@@ -28,7 +28,7 @@
 //! `a_failed_sync_stops_the_log_until_it_is_rewritten` and `replaced_dataset_blocks_appends_until_rewrite`.
 
 use super::append::AppendFile;
-use super::format::{put_command, put_date};
+use super::format::{put_checksum, put_command, put_date};
 use super::load::{Files, Loaded, LogPaths, len};
 use super::manifest::{Manifest, Part};
 use crate::base::{Error, ErrorKind, Result};
@@ -72,6 +72,8 @@ struct WriterState<E: Env> {
     outdated: Option<u64>,
     /// The database most recently selected in this file.
     selected_db: Option<u32>,
+    /// Whether this process has appended to the current file.
+    has_appended: bool,
     /// Whether timestamp annotations are enabled, and the last timestamp written.
     has_timestamps: bool,
     last_timestamp: u64,
@@ -231,6 +233,7 @@ impl<E: Env> CommandLog<E> {
             stopped,
             outdated: None,
             selected_db: None,
+            has_appended: false,
             has_timestamps: false,
             last_timestamp: 0,
             deferred: Vec::new(),
@@ -460,6 +463,7 @@ impl<E: Env> CommandLog<E> {
         let previous = std::mem::replace(&mut writer.file, prepared.file);
         writer.number = prepared.number;
         writer.selected_db = None;
+        writer.has_appended = false;
         self.earlier_bytes.fetch_add(previous.bytes(), Ordering::Relaxed);
         Ok(Switched { number: prepared.number, base: self.paths.temporary_base(prepared.number) })
     }
@@ -566,8 +570,10 @@ impl<E: Env> WriterState<E> {
         if !self.deferred.is_empty() {
             self.buffer.splice(..0, self.deferred.iter().copied());
         }
+        put_checksum(&mut self.buffer, !self.has_appended);
         let appended = self.file.append(&self.buffer);
         if appended.is_ok() {
+            self.has_appended = true;
             self.deferred.clear();
             self.selected_db = db;
         }

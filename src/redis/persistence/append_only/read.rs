@@ -9,12 +9,15 @@
 //! command or the end of the file. If it finds one, it reports corruption and nothing is truncated. An argument that
 //! itself contains log data can cause a false positive, but never data loss.
 //!
+//! **Checksums** follow the commands that they cover, which the caller has already received. A mismatch is therefore
+//! always an error, and never a tail that the caller could discard.
+//!
 //! **Zeros at the end** are a torn tail too, because a file system may persist the length of a file before its data.
 //! Every item ends with a line feed, so trailing zeros are never part of a complete one, whatever its arguments hold.
 //! The reader treats the file as if it ended before them. Zeros that are followed by data are corruption, because
 //! nothing in the file tells whether that data had been synced.
 
-use super::format::{Found, parse};
+use super::format::{CHECKSUM_PREFIX, CHECKSUM_START, Found, checksum_line, parse};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, OpenMode};
 use aidb_engine::internal::ErrorExt;
@@ -64,6 +67,8 @@ pub struct Reader<'p, F> {
     /// The offset in `buffer` of the command just read. The ranges in `args` are relative to it.
     last: usize,
     args: Vec<Range<usize>>,
+    /// The offset after the last checksum annotation, and the checksum of the items since.
+    unverified: Option<(u64, crc32fast::Hasher)>,
 }
 
 impl<'p, F: DiskFile> Reader<'p, F> {
@@ -76,7 +81,18 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
         let buffer = Vec::new();
         let args = Vec::new();
-        Ok(Reader { file, path, file_bytes, zero_bytes: None, buffer_offset: offset, buffer, next: 0, last: 0, args })
+        Ok(Reader {
+            file,
+            path,
+            file_bytes,
+            zero_bytes: None,
+            buffer_offset: offset,
+            buffer,
+            next: 0,
+            last: 0,
+            args,
+            unverified: None,
+        })
     }
 
     /// Reads the next command.
@@ -93,22 +109,26 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     }
 
     /// Like [`step`](Self::step), but passes each annotation that precedes the command to `on_annotation`. The outer
-    /// error is an I/O error.
+    /// error is an I/O error or a wrong checksum.
     pub(super) fn step_with(&mut self, on_annotation: &mut dyn FnMut(&[u8])) -> Result<Result<Step, Malformed>> {
         loop {
             self.last = self.next;
             let left = self.file_bytes.saturating_sub(self.offset());
             match parse(&self.buffer[self.next..], &mut self.args) {
                 Ok(Found::Command(bytes)) => {
-                    self.next += bytes;
+                    self.consume(bytes);
                     return Ok(Ok(Step::Command));
                 }
                 // Such a line ends in a later command, so skipping it would hide the commands that the sector held.
                 Ok(Found::Remark(bytes)) if has_zeroed_sector(&self.buffer[self.next..][..bytes]) => {
                     return Ok(Err(self.malformed(0, "the end of an annotation")));
                 }
-                Ok(Found::Remark(bytes)) => {
+                Ok(Found::Remark(bytes)) if self.buffer[self.next..].starts_with(CHECKSUM_PREFIX) => {
                     self.next += bytes;
+                    self.verify()?;
+                }
+                Ok(Found::Remark(bytes)) => {
+                    self.consume(bytes);
                     on_annotation(&self.buffer[self.last..self.next]);
                 }
                 Ok(Found::Part(_)) if left == 0 => {
@@ -120,6 +140,31 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                 Err(error) => return Ok(Err(self.malformed(error.at, error.expected))),
             }
         }
+    }
+
+    /// Moves past an item of this length.
+    fn consume(&mut self, bytes: usize) {
+        if let Some((_, hasher)) = &mut self.unverified {
+            hasher.update(&self.buffer[self.next..][..bytes]);
+        }
+        self.next += bytes;
+    }
+
+    /// Checks the checksum annotation just read.
+    fn verify(&mut self) -> Result<()> {
+        let unverified = self.unverified.replace((self.end(), crc32fast::Hasher::new()));
+        let line = &self.buffer[self.last..self.next];
+        let Some((start, hasher)) = unverified else { return Ok(()) };
+        if line == CHECKSUM_START || line == checksum_line(hasher.finalize()) {
+            return Ok(());
+        }
+
+        let what = format_args!(
+            "corrupt log: wrong checksum at offset {}; restore a backup, or give up the commands from here on: copy \
+             the file, then truncate it to {start} bytes. If you have edited it, remove its #CRC lines",
+            self.offset()
+        );
+        Err(Error::persistence(self.path, start, what))
     }
 
     /// Returns whether the torn tail or corruption just found is in a file that ends with zeros.

@@ -1,6 +1,7 @@
 //! Tests for loading command logs, rejecting invalid ones without modifying them, and crash recovery.
 #![allow(clippy::disallowed_methods, reason = "looks at the files from outside")]
 
+mod checksums;
 mod sources;
 mod tails;
 
@@ -50,6 +51,16 @@ fn encode(commands: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands.split(';') {
         format::put_command(&mut bytes, &command.split_whitespace().collect::<Vec<_>>());
+    }
+    bytes
+}
+
+/// Adds the checksum annotations that a process writes around these appends.
+fn with_checksums(appends: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for mut items in appends {
+        format::put_checksum(&mut items, bytes.is_empty());
+        bytes.extend(items);
     }
     bytes
 }
@@ -198,7 +209,7 @@ fn a_legacy_single_file_log_is_upgraded() {
     let (data, log) = open(dir.path());
     assert_eq!((value(&data, "a").unwrap(), value(&data, "b").unwrap()), ("1".to_owned(), "2".to_owned()));
     assert!(!old.exists());
-    assert_eq!(log.bytes(), encode("SET a 1;SELECT 0;SET b 2").len() as u64);
+    assert_eq!(log.bytes() as usize, encode("SET a 1").len() + with_checksums([encode("SELECT 0;SET b 2")]).len());
 }
 
 #[test]
@@ -215,8 +226,8 @@ fn batches_are_atomic_and_select_their_databases() {
     assert_eq!(CommandLog::begin(StdEnv, paths(dir.path())).unwrap_err().kind(), &ErrorKind::Locked);
     drop(log);
     let written = fs::read(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
-    let expected = "SELECT 3;SET a 1;MULTI;SET a 2;SELECT 0;SET b 2;EXEC;SET c 3";
-    assert_eq!(String::from_utf8(written), String::from_utf8(encode(expected)));
+    let expected = ["SELECT 3;SET a 1", "MULTI;SET a 2;SELECT 0;SET b 2;EXEC", "SET c 3"];
+    assert_eq!(String::from_utf8(written), String::from_utf8(with_checksums(expected.map(encode))));
 }
 
 /// Timestamp annotations are written when enabled and skipped on load.
@@ -230,7 +241,7 @@ fn timestamp_annotations_do_not_affect_loading() {
     append(&log, 0, "SET b 2");
     drop(log);
     let files = snapshot(dir.path());
-    let dated = files.values().filter(|bytes| bytes.starts_with(b"#TS:")).count();
+    let dated = files.values().filter(|bytes| bytes.starts_with(b"#CRC:start\r\n#TS:")).count();
     assert_eq!(dated, 1, "the timestamp must precede its commands");
     let (data, _) = open(dir.path());
     assert_eq!((value(&data, "a").unwrap(), value(&data, "b").unwrap()), ("1".to_owned(), "2".to_owned()));
@@ -374,7 +385,7 @@ fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
     let switched = log.switch(log.prepare().unwrap()).unwrap();
     assert!(set("c").is_err() && log.is_stopped(), "appends must fail until there is a new base");
     let bytes = fs::read(&first).unwrap();
-    fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
+    fs::write(&first, &bytes[..bytes.len() - format::checksum_line(0).len() - 3]).unwrap();
     assert_eq!(keys().unwrap(), [""; 0], "the torn command must be dropped");
     fs::write(&switched.base, encode("SET a 1")).unwrap();
     log.finish(switched, false).unwrap();
@@ -462,5 +473,5 @@ fn annotations_survive_a_rewrite_on_a_failing_disk() {
     log.sync().unwrap();
     let read = |name: &str| fs::read(paths(dir.path()).dir().join(name)).unwrap();
     assert_eq!(read("appendonly.aof.1.incr.aof"), encode("SET a 1"));
-    assert_eq!(read("appendonly.aof.2.incr.aof"), b"#REACHED:9:0\r\n");
+    assert_eq!(read("appendonly.aof.2.incr.aof"), with_checksums([b"#REACHED:9:0\r\n".to_vec()]));
 }

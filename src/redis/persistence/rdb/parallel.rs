@@ -22,6 +22,7 @@ type Span = std::ops::Range<usize>;
 /// A recorded call to a [`Content`] method.
 enum Call {
     About(Span, Span),
+    Omitted(Span),
     Library(Span),
     Database(u64),
     Size(u64, u64),
@@ -77,6 +78,7 @@ impl Batch {
     fn replay(&self, item: &Call, content: &mut dyn Content) -> PieceResult {
         let slice = |span: &Span| &self.bytes[span.clone()];
         let piece = match item {
+            Call::Omitted(what) => return content.omitted(&String::from_utf8_lossy(slice(what))),
             Call::About(name, value) => return content.about(slice(name), slice(value)),
             Call::Library(code) => return content.library(slice(code)),
             Call::Database(db) => return content.database(*db),
@@ -172,6 +174,11 @@ impl<E: Env, R> Sender<E, R> {
 impl<E: Env, R> Content for Sender<E, R> {
     fn streams_strings(&self) -> bool {
         self.streams_strings
+    }
+
+    fn omitted(&mut self, what: &str) -> PieceResult {
+        let what = self.batch.put(what.as_bytes());
+        self.add(Call::Omitted(what))
     }
 
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {

@@ -7,7 +7,7 @@ use super::module::{self, Field, ModuleHead, ModuleId};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, PieceResult};
-use aidb_engine::internal::{ErrorExt, logging};
+use aidb_engine::internal::ErrorExt;
 use std::path::Path;
 
 /// The database and expiry that apply to the next key.
@@ -159,13 +159,19 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
             format::LIBRARY_DRAFT => {
                 return Err(input.wrong(offset, "unsupported function format from a Redis 7.0 release candidate"));
             }
-            format::MODULE_DATA => skip_module_data(input)?,
+            format::MODULE_DATA => {
+                let module = skip_module_data(input)?;
+                input.explain(offset, content.omitted(&format!("the data that the {module} keeps beside the keys")))?;
+            }
             format::KEY_DATA if input.is_valkey => {
                 return Err(
                     input.wrong(offset, "Valkey was importing slots: take a new snapshot after the import finishes")
                 );
             }
-            format::KEY_DATA => skip_key_data(input)?,
+            format::KEY_DATA => {
+                skip_key_data(input)?;
+                input.explain(offset, content.omitted("the data that a module has attached to a key"))?;
+            }
             encoding => {
                 read_key(input, encoding, &mut next, content)?;
                 keys += 1;
@@ -281,12 +287,11 @@ pub(super) fn unreadable(key: &[u8], what: &str) -> String {
 
 /// Skips a module's auxiliary data: the module ID, two lengths that say whether it loads before or after the keys, and
 /// tagged values terminated by 0.
-fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
+fn skip_module_data(input: &mut Input<'_>) -> Result<ModuleId> {
     let module = ModuleId(input.len()?);
     skip_lens(input, 2)?;
     skip_module_values(input)?;
-    logging::warn!(%module, "skipping module data in the RDB file");
-    Ok(())
+    Ok(module)
 }
 
 /// Skips the data that modules have attached to the next key.

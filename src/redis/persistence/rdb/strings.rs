@@ -6,7 +6,6 @@ use super::write::{Body, put_database};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceResult, Shape};
-use aidb_engine::internal::logging;
 use bytes::Bytes;
 use std::path::Path;
 
@@ -78,8 +77,7 @@ struct StringLoader {
 
 impl Content for StringLoader {
     fn library(&mut self, _: &[u8]) -> PieceResult {
-        logging::warn!("skipping a function library in the RDB file");
-        Ok(())
+        Err(PieceError::Wrong("this API cannot return a function library: use the server or `aidb import`".into()))
     }
 
     fn database(&mut self, db: u64) -> PieceResult {

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aidb_command::internal::{
-    TailPolicy, exists, is_superseded, list, locate_log, logs_in, replay_log, snapshots_in, warning_about_other_logs,
+    DATASET_FILE, DatasetRecord, Storage, TailPolicy, exists, is_superseded, list, locate_log, logs_in,
+    objection_to_other_logs, replay_log, snapshots_in,
 };
 
 use super::settings::{applicant, guard_of};
@@ -29,6 +30,7 @@ use crate::cluster::metadata::format::{FIRST_ORIGIN, FIRST_USERS};
 use crate::command::db::format::function_keys;
 use crate::command::db::{Common, DatabaseSnapshot};
 use crate::command::dump::{self, Loaded, Source};
+use crate::command::module_settings::ModuleSettings;
 use crate::command::slot::slots_of;
 use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
@@ -43,11 +45,12 @@ use crate::repository::{Choice, OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::external::keys;
+use crate::server::config::security::Confirmation;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
+use crate::server::storage::dataset::has_keys;
 use crate::server::storage::opening::engine_options;
-use crate::server::storage::other_engine::has_keys;
 use crate::server::table::CommandTable;
 
 /// The staging directory, relative to the data directory.
@@ -138,7 +141,7 @@ fn restore(
         }
         let Some((unresponsive, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
         if !std::mem::replace(&mut has_warned, true) {
-            if repository.choose_unattended().is_ok_and(|choice| choice == Choice::Nothing) {
+            if repository.choose_unattended(&config.backup_name()).is_ok_and(|choice| choice == Choice::Nothing) {
                 tracing::warn!(backup_target = %target, "the target has no backup to restore");
                 return Ok(());
             }
@@ -151,13 +154,13 @@ fn restore(
     }
 
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
-    let Some(number) = repository.choose_unattended()?.number(&advice)? else {
+    let Some(number) = repository.choose_unattended(&config.backup_name())?.number(&advice)? else {
         tracing::warn!(backup_target = %target, "the target has no backup to restore");
         return Ok(());
     };
     let backup = repository.backup(Some(number))?;
     tracing::info!(backup = %backup.manifest, "all nodes are empty: restoring a backup");
-    let origin = backup.manifest.origin;
+    let origin = backup.manifest.related_origin(HostEnv.rand_u64());
     bootstrap_from(config, members, &target, LoadSource::Backup(Box::new(backup), origin), progress)
 }
 
@@ -203,7 +206,7 @@ fn load_groups(
         limits.set(*limit, config.value(*setting));
     }
 
-    setting::configure_modules(config, databases[0].module_settings());
+    configure_modules(config, databases[0].module_settings());
     let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
     let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
     let loaded = match source {
@@ -285,8 +288,10 @@ fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     }
 
     let log = locate_log(&HostEnv, path)?;
-    if let Some(warning) = warning_about_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME)) {
-        tracing::warn!("cluster-load: {warning}");
+    if !config.confirms(Confirmation::IncompleteLoad)
+        && let Some(why) = objection_to_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME))
+    {
+        return Err(failure!("{why}, or pass `--confirm incomplete-load`"));
     }
     log.map_or_else(|| Ok(LoadSource::File(path.to_path_buf())), |paths| replay_aof(config, &paths))
 }
@@ -376,32 +381,45 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     Ok(LoadSource::Databases { snapshot, _lock: lock })
 }
 
-/// Fails if an empty disk engine would hide RDB or AOF files in `dir`. If the engine has keys, this only warns, because
-/// `SAVE` and `aidb import` leave such files behind.
+/// Fails if the disk engine in `dir` would hide RDB or AOF files. `SAVE` and `aidb import` leave outdated ones behind.
 fn check_memory_engine_files(config: &Config, dir: &Path) -> Result<(), ServerError> {
     let source = Config { engine: EngineKind::Memory, data_dir: dir.to_path_buf(), ..config.clone() };
     if !source.has_data() && logs_in(HostEnv.disk(), dir, &config.value(setting::APPENDDIRNAME))?.is_empty() {
         return Ok(());
     }
 
+    let storage = DatasetRecord::read(&HostEnv, &dir.join(DATASET_FILE))?.map(|record| record.storage);
     let dir = dir.display();
     if !has_keys(&source) {
         return Err(failure!("{dir} has RDB or AOF files next to an empty disk engine: specify which file to load"));
     }
-    tracing::warn!(%dir, "loading the disk engine's data and ignoring RDB or AOF files: specify one to load it instead");
+    if !matches!(storage, Some(Storage::Engine | Storage::Cluster)) && !config.confirms(Confirmation::IncompleteLoad) {
+        return Err(failure!(
+            "{dir} has RDB or AOF files that may be newer than its disk engine: specify the file to load, or pass \
+             `--confirm incomplete-load` to load the engine"
+        ));
+    }
     Ok(())
+}
+
+fn configure_modules(config: &Config, modules: &ModuleSettings) {
+    setting::configure_modules(config, modules);
+    modules.refuse_omissions(!config.confirms(Confirmation::IncompleteLoad));
 }
 
 /// Replays an AOF into memory.
 fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerError> {
     let loaded = (|| {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), config.databases.max(DATABASES_MIN))?;
-        setting::configure_modules(config, databases.module_settings());
+        configure_modules(config, databases.module_settings());
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
         replayer.set_strict(true);
         let corrupt_bytes_limit = Some(config.value(setting::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE));
-        let loaded = replay_log(&HostEnv, paths, TailPolicy { allow_torn: true, corrupt_bytes_limit }, &mut replayer)?;
+        // A copy that was cut short looks like a log that a crash has torn.
+        let allow_torn =
+            config.given(setting::AOF_LOAD_TRUNCATED).unwrap_or(config.confirms(Confirmation::IncompleteLoad));
+        let loaded = replay_log(&HostEnv, paths, TailPolicy { allow_torn, corrupt_bytes_limit }, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!(

@@ -126,19 +126,36 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives the cluster this node's password if that has changed, and otherwise warns if the two differ.
+    /// Gives the cluster this node's password if that has changed. If the two still differ, a new node stops, because
+    /// nothing shows which is newer, and any other node warns.
     pub(crate) async fn reconcile_password(self: Arc<Self>) {
-        self.clone().share_changed_password().await;
-
         // Without a lease, this node's users may be stale.
         while self.known_metadata().is_none() || self.lease_state() != LeaseState::Held {
             sleep(RETRY_DELAY).await;
         }
+
+        let cluster = self.clone();
+        if let Ok(Err(why)) = unblock("password", move || cluster.check_first_password()).await {
+            tracing::error!("{why}");
+            self.refusal.get_or_init(|| why);
+            return self.parts.stopping.set();
+        }
+
+        self.clone().share_changed_password().await;
         if self.has_shared_users() {
             let users = self.parts.users.all();
             self.note_overridden_users(&users);
             self.warn_of_ignored_password(&users);
         }
+    }
+
+    fn check_first_password(&self) -> Result<(), ServerError> {
+        let users = self.parts.users.all();
+        let passwords = self.parts.users.passwords.lock();
+        if !self.has_shared_users() || !passwords.is_contradicted_by(&users) {
+            return Ok(());
+        }
+        passwords.check(&self.parts.settings.get(), &users[DEFAULT], true)
     }
 
     fn warn_of_ignored_password(&self, users: &UserSet) {

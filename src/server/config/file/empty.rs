@@ -4,7 +4,7 @@
 //! variables are known, the first matching rule selects the engine:
 //!
 //! 1. An engine that the operator has chosen is used.
-//! 2. Data with the [`DISK_ENGINE_MARKER`] selects the disk engine. An RDB file next to it is only an export.
+//! 2. Data that the disk engine has written last selects that engine. An RDB file next to it is only an export.
 //! 3. Files that the memory engine would load select that engine.
 //! 4. Any other disk engine data selects the disk engine.
 //! 5. A file named `*.toml` selects the disk engine, unless the flags describe a Redis server or an in-memory cache.
@@ -15,21 +15,18 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, Storage};
+
 use super::Format;
 use crate::env::{Disk, Env, OpenMode};
 use crate::repository::INCOMPLETE;
 use crate::repository::restore::SETTINGS_FILE;
 use crate::server::config::{Config, EngineKind, setting};
 
-/// An empty file that shows that the disk engine has used a data directory more recently than the memory engine.
+/// An empty file by which releases up to 0.5.0 recorded that the disk engine has used a data directory last.
 pub(crate) const DISK_ENGINE_MARKER: &str = "disk-engine";
 
 impl Config {
-    /// Returns whether the settings file contained no settings at startup.
-    pub(crate) fn has_empty_file(&self) -> bool {
-        self.sources.origin.as_ref().is_some_and(|origin| origin.was_empty)
-    }
-
     /// Lists the data directory and, if `dir` is unset, the default directory of the other file format.
     pub(crate) fn candidate_dirs(&self) -> Vec<PathBuf> {
         let mut dirs = vec![self.data_dir.clone()];
@@ -53,7 +50,12 @@ impl Config {
                 _ => false,
             })
         };
-        let Some(dir) = self.disk_engine_dir(&exists, is_toml && !is_like_redis) else { return };
+        // The start reports an unreadable record.
+        let is_engine_latest = |dir: &Path| match DatasetRecord::read(env, &dir.join(DATASET_FILE)) {
+            Ok(Some(record)) => record.storage == Storage::Engine,
+            _ => exists(&dir.join(DISK_ENGINE_MARKER)),
+        };
+        let Some(dir) = self.disk_engine_dir(&exists, &is_engine_latest, is_toml && !is_like_redis) else { return };
 
         let on_disk = self.with_disk_engine(dir, is_toml);
         // Some settings, such as eviction at `maxmemory`, work only in memory.
@@ -63,14 +65,19 @@ impl Config {
     }
 
     /// Returns the directory in which to run the disk engine, or `None` to keep the settings as they are.
-    fn disk_engine_dir(&self, exists: &dyn Fn(&Path) -> bool, prefers_disk: bool) -> Option<PathBuf> {
+    fn disk_engine_dir(
+        &self,
+        exists: &dyn Fn(&Path) -> bool,
+        is_engine_latest: &dyn Fn(&Path) -> bool,
+        prefers_disk: bool,
+    ) -> Option<PathBuf> {
         let mut dirs = self.candidate_dirs();
         let has_engine = |dir: &&PathBuf| exists(&dir.join("CURRENT")) || exists(&dir.join("cluster/CURRENT"));
         let existing = dirs.iter().find(has_engine).cloned();
         if self.has(setting::ENGINE.parameter) {
             return existing.filter(|dir| self.engine == EngineKind::Aidb && *dir != self.data_dir);
         }
-        if existing.as_ref().is_some_and(|dir| exists(&dir.join(DISK_ENGINE_MARKER))) {
+        if existing.as_deref().is_some_and(is_engine_latest) {
             return existing;
         }
 
@@ -147,7 +154,8 @@ mod tests {
                 config.set(name, value).unwrap();
             }
             let exists = |path: &Path| files.split(' ').any(|file| path == Path::new(file));
-            let dirs = [true, false].map(|is_toml| config.disk_engine_dir(&exists, is_toml));
+            let dirs = [true, false]
+                .map(|is_toml| config.disk_engine_dir(&exists, &|dir| exists(&dir.join(DISK_ENGINE_MARKER)), is_toml));
             assert_eq!(dirs, [toml, conf].map(|dir| dir.map(PathBuf::from)), "{settings} with {files}");
         }
     }

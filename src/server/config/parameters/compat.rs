@@ -44,6 +44,7 @@ pub(crate) const OLD_NAMES: &[(&str, &str)] = &[
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
         "gopher-enabled" => "only the Redis protocol is available",
+        "hide-user-data-from-log" => "errors in the log may name keys, so protect the log like the data",
         "import-mode" => "keys expire while data is imported; `aidb import` reads a whole RDB file",
         "rdma-port" => "there is no RDMA; clients connect by TCP to `port`",
         "vm-enabled" => "use --engine aidb for datasets larger than memory",
@@ -56,6 +57,7 @@ pub(super) fn refusal(name: &str) -> &'static str {
 pub(super) const KEPT: &[Parameter] = &[
     // Unsupported features.
     fixed("gopher-enabled", SettingKind::Flag, "no"),
+    fixed("hide-user-data-from-log", SettingKind::Flag, "no"),
     fixed("import-mode", SettingKind::Flag, "no"),
     fixed("rdma-port", number(0, 65535), "0"),
     fixed("vm-enabled", SettingKind::Flag, "no"),
@@ -119,7 +121,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("aof-disable-auto-gc", SettingKind::Flag, "no"),
     // Access control.
     kept("enable-module-command", SettingKind::Word(&["no", "yes", "local"]), "no"),
-    kept("hide-user-data-from-log", SettingKind::Flag, "no"),
     // Settings from Valkey and from older and newer Redis releases.
     kept("active-defrag-cycle-us", number(0, MAX), "500"),
     kept("cluster-announce-client-ipv4", SettingKind::Text, ""),

@@ -1,6 +1,5 @@
 //! Connects a cluster node to the server's clients.
 
-mod admin_port;
 mod attach;
 mod entry;
 mod forward;
@@ -12,6 +11,7 @@ mod shared_link;
 mod streams;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::listener;
@@ -19,9 +19,9 @@ use crate::cluster::bus::format::PassedClient;
 use crate::env::NodeId;
 use crate::membership::bus::ServeClient;
 use crate::server::Server;
-use crate::server::cluster::{Cluster, ClusterEvents};
+use crate::server::cluster::{Cluster, ClusterEvents, Sockets};
 use crate::server::error::ServerError;
-use crate::server::host::{Host, Runtime};
+use crate::server::host::{Host, Runtime, TcpStream};
 use crate::server::resume::format::NodeNotice;
 use crate::server::storage::Replicated;
 
@@ -57,9 +57,15 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
         cluster.links.spawn("arrivals", notices::report_arrivals(Arc::downgrade(server), cluster.clone()));
     }
     if let Some(sockets) = cluster.take_node_listener() {
-        Host::spawn("accept", listener::accept(server.clone(), sockets, admin_port::welcome));
+        Host::spawn("accept", listener::accept(server.clone(), sockets, welcome_administrator));
     }
     Ok(())
+}
+
+/// Admits a client of the administration port, which speaks TLS if no other port takes plaintext.
+fn welcome_administrator(server: &Arc<Server>, sockets: &Sockets, stream: TcpStream, peer: SocketAddr) {
+    let welcome = if server.config().is_tls_only() { super::tls::welcome } else { listener::welcome };
+    welcome(server, sockets, stream, peer);
 }
 
 impl ClusterEvents for Server {

@@ -36,6 +36,8 @@ pub(crate) struct ReplicaOptions {
     pub(crate) takes_eof: bool,
     /// Whether the replica supports replication ID changes.
     pub(crate) knows_ids: bool,
+    /// Whether the replica wants to know which streams a snapshot contains.
+    pub(crate) wants_ancestry: bool,
     /// Whether the replica announced Valkey 9 or later, and can therefore read Valkey snapshots.
     pub(crate) is_valkey: bool,
     /// Whether the replica wants only a snapshot, without the command stream.
@@ -50,6 +52,7 @@ impl Default for ReplicaOptions {
             address: String::new(),
             takes_eof: false,
             knows_ids: false,
+            wants_ancestry: false,
             is_valkey: false,
             wants_snapshot_only: false,
             parts: SnapshotParts { keys: true, functions: true },

@@ -35,7 +35,8 @@ use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
 use crate::command::dump;
 use crate::command::number::parse_integer;
 use crate::env::{Env, Mono};
-use crate::replication::{Reader, ReplicationId, StreamPosition, StreamReport};
+use crate::replication::psync::Ancestry;
+use crate::replication::{History, Reader, ReplicationId, StreamPosition, StreamReport};
 use crate::resp::{Limits, Parser};
 use crate::server::auth::Principal;
 use crate::server::clients::{Client, call};
@@ -238,7 +239,7 @@ impl Sender<'_> {
         let id = self.replication.new_stream_id();
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
             let snapshot = on_thread(move || databases.freeze(0)).await?;
-            return self.send_snapshot(request, snapshot, id, StreamPosition::default(), None).await;
+            return self.send_snapshot(request, snapshot, History::new(id), StreamPosition::default(), None).await;
         }
 
         let leading = databases.clone();
@@ -357,10 +358,11 @@ impl Sender<'_> {
     ) -> Result<Option<(ReplicationId, Reader<HostEnv>)>, ServerError> {
         let databases = self.replication.backend.databases().clone();
         HostEnv.reached("server.copy_begun");
-        let ReplicaCopy { moment: snapshot, id, position, reader } =
+        let ReplicaCopy { moment: snapshot, history, position, reader } =
             on_thread(move || databases.copy_for_replica()).await?;
+        let id = history.id;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
-        self.send_snapshot(request, snapshot, id, position, reader.as_ref()).await?;
+        self.send_snapshot(request, snapshot, history, position, reader.as_ref()).await?;
         HostEnv.reached("server.copy_sent");
         planted!(HostEnv, "server_wait_counts_loading" => {
             if let Some(reader) = &reader {
@@ -382,7 +384,7 @@ impl Sender<'_> {
         &mut self,
         request: SyncRequest,
         snapshot: DatabaseSnapshot,
-        id: ReplicationId,
+        History { id, former, .. }: History,
         position: StreamPosition,
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
@@ -392,7 +394,9 @@ impl Sender<'_> {
         replication.replicas.full.add(1);
         let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
-            self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
+            let ancestry = Ancestry { former, cluster: replication.cluster_id().unwrap_or(0) };
+            let ancestry = if self.options.wants_ancestry { ancestry.words() } else { String::new() };
+            self.send(format!("+FULLRESYNC {id} {}{ancestry}\r\n", position.offset).as_bytes()).await?;
         }
 
         let _hold = self.client.hold_snapshot();

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::guard::{AcceptedCopy, MasterReport};
+use super::guard::MasterReport;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::{Error, ErrorKind};
 use crate::command::Context;
 use crate::command::db::Diverged;
-use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target};
+use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
 use crate::env::Env;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
@@ -22,7 +22,7 @@ use crate::server::replication::Replication;
 use crate::server::script::{GuestCall, library};
 use crate::server::storage::leadership::{LeadPin, LeaderTerm};
 use crate::server::table::Dispatch;
-use aidb_command::internal::{StreamApplierExt, load_copy_unless_empty};
+use aidb_command::internal::StreamApplierExt;
 
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
 /// merged into one entry, and applying a large entry can cost a node its leadership.
@@ -87,7 +87,7 @@ impl Applier {
     ///
     /// # Errors
     /// Fails if the data cannot be applied, in which case a partial or full resync is needed.
-    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AcceptedCopy>) -> Result<(), ServerError> {
+    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), ServerError> {
         let replication = &self.replication;
         let status = &self.status;
         if replication.backend.has_one_group() {
@@ -96,11 +96,6 @@ impl Applier {
 
         let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
-        if rest == Some(None) {
-            // The next attempt is refused in the handshake, so it needs no long delay.
-            status.set_state(LinkState::Handshake);
-            return Err(replication.refuse_empty_copy(&targets));
-        }
         if targets.is_empty() {
             return Ok(());
         }
@@ -125,7 +120,7 @@ impl Applier {
 
         replication.replica.is_emptied.store(false, Ordering::Relaxed);
         status.acknowledge.notify_one();
-        let applied = self.apply(&targets, applier, rest.flatten().unwrap_or_default());
+        let applied = self.apply(&targets, applier, rest.unwrap_or_default());
         status.has_stopped.store(applied.is_err() || status.state() != LinkState::Up, Ordering::Relaxed);
         applied
     }
@@ -186,10 +181,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end, or `None` if
-    /// the snapshot was refused for having no keys.
-    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AcceptedCopy) -> Result<Option<Vec<u8>>, Error> {
-        let AcceptedCopy { announced: copy, refuses_empty } = copy;
+    /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end.
+    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let replication = &self.replication;
         let spool = self.spool.clone();
         let began = self.replication.env.now();
@@ -217,16 +210,8 @@ impl Applier {
             await_end_of_pause(&paused).map_err(std::io::Error::other)
         };
         let mut share = |args: &[&[u8]]| self.change_libraries(args);
-        let loaded = load_copy_unless_empty(
-            &replication.env,
-            (groups, targets),
-            copy,
-            more,
-            &mut tick,
-            &mut share,
-            refuses_empty,
-        )?;
-        let Some(LoadedCopy { keys, rest }) = loaded else { return Ok(None) };
+        let LoadedCopy { keys, rest } =
+            load_copy(&replication.env, (groups, targets), copy, more, &mut tick, &mut share)?;
         if !targets.is_empty() {
             replication.drop_corrupt_tables(damaged).unwrap_or_else(|error| {
                 tracing::warn!(
@@ -238,7 +223,7 @@ impl Applier {
             let seconds = replication.env.now().since(began).as_secs_f64();
             tracing::info!(%keys, seconds = %format!("{seconds:.1}"), %offset, "full resync complete");
         }
-        Ok(Some(rest))
+        Ok(rest)
     }
 
     /// Updates everything that depends on the replaced data.

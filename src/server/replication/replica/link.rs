@@ -17,13 +17,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
-use super::guard::{AcceptedCopy, MasterReport};
+use super::guard::MasterReport;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
 use crate::persistence::append_only::format::put_command;
-use crate::replication::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use crate::replication::psync::{Ancestry, Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::server::config::setting;
 use crate::server::config::value::Master;
@@ -209,11 +209,20 @@ impl Link<'_> {
             ),
         )
         .await;
-        let mut stream = connected.map_err(|_| "it does not answer")??;
+        let mut stream = connected.map_err(|_| "it does not answer")?.inspect_err(|error| {
+            // Retrying cannot fix a certificate, and a failover would keep the writers waiting.
+            let failover = &self.replication.failover;
+            if error.kind() == std::io::ErrorKind::InvalidData && failover.begin_handshake() == Some(Attempt::First) {
+                failover.note_denied(&error.to_string());
+            }
+        })?;
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
         let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it sent no replication ID");
-        let (outcome, report) = self.perform_handshake(&mut stream, &mut input, known.as_ref()).await?;
+        let (outcome, handshake) = self.perform_handshake(&mut stream, &mut input, known.as_ref()).await?;
+        let Ancestry { former, cluster } = handshake.ancestry().clone();
+        let is_full = matches!(outcome, Outcome::Copy { .. });
+        let report = MasterReport { is_damaged: handshake.is_damaged(), cluster: is_full.then_some(cluster) };
         let copy = match outcome {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it offered a partial resync that was not requested")?;
@@ -224,8 +233,9 @@ impl Link<'_> {
                 None
             }
             Outcome::Copy { id, offset, end } => {
-                let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
-                let copy = self.replication.check_copy(&targets, report, AnnouncedCopy { history, offset, end })?;
+                let history = History { id: parse(id)?, former, master: Some(self.master.clone()) };
+                let copy = AnnouncedCopy { history, offset, end };
+                self.replication.check_copy(&targets, report, &copy)?;
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // Acknowledge offset 0 until the snapshot is loaded, so that the master does not count the old data.
@@ -245,7 +255,7 @@ impl Link<'_> {
         stream: impl AsyncRead + AsyncWrite,
         input: Vec<u8>,
         members: Vec<LinkMember>,
-        copy: Option<AcceptedCopy>,
+        copy: Option<AnnouncedCopy>,
         report: MasterReport,
     ) -> Result<Infallible, ServerError> {
         let config = self.replication.config();
@@ -255,7 +265,7 @@ impl Link<'_> {
             is_plain.then(|| config.data_dir.join(name)),
             self.replication.backend.process_limit(),
         ));
-        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.announced.end));
+        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let spool_guard = SpoolGuard(spool.clone());
         let (ended, mut end) = oneshot::channel();
         let replication = self.replication.clone();
@@ -303,7 +313,7 @@ impl Link<'_> {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut Vec<u8>,
         known: Option<&(StreamPosition, History)>,
-    ) -> Result<(Outcome, MasterReport), ServerError> {
+    ) -> Result<(Outcome, Handshake), ServerError> {
         let config = self.replication.config();
         let has_tls = config.value(setting::TLS_REPLICATION);
         // With `tls-replication`, announce the TLS port, because Sentinel and the master will use TLS too.
@@ -341,7 +351,7 @@ impl Link<'_> {
                 if promotes {
                     self.replication.failover.note_accepted();
                 }
-                return Ok((outcome, MasterReport { condition: handshake.condition(), dataset: handshake.dataset() }));
+                return Ok((outcome, handshake));
             }
         }
     }

@@ -7,7 +7,6 @@
 
 mod apply;
 mod cluster;
-mod dataset;
 pub(crate) mod guard;
 pub(crate) mod libraries;
 pub(crate) mod link;

@@ -343,9 +343,14 @@ impl Replication {
             }
         };
         await_log();
+        if master.is_none() {
+            self.note_promotion();
+        }
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
         await_log();
         if master.is_none() {
+            // The link may have recorded a sync until its term ended.
+            self.note_promotion();
             self.sync_promotion();
         }
 
@@ -382,11 +387,10 @@ impl Replication {
         let history = self.backend.databases().stream_history()?;
         let has_history = history.is_some();
         let has_config_file = config.sources.origin.is_some();
-        let last_master = history.and_then(|history| history.master);
-        let stored_master = if has_config_file { None } else { last_master.clone() };
+        let stored_master = if has_config_file { None } else { history.and_then(|history| history.master) };
         let master = config.value(setting::REPLICAOF).or(stored_master);
-        if last_master.is_some() && master != last_master {
-            self.guard.note_new_address();
+        if master.is_none() {
+            self.note_promotion();
         }
 
         if master.is_some() || has_history {

@@ -12,8 +12,7 @@
 //! | `requirepass` was removed | the rules apply, so a server never becomes open by accident |
 //! | only a setting that another one overrides has changed | [`Conflict::Overridden`] |
 //! | a retired password would become valid again | [`Conflict::Retired`] |
-//! | the record is unreadable, and the sources disagree | [`Conflict::Unknown`] |
-//! | there was no previous run | the rules apply, as in Redis |
+//! | the record is missing or unreadable, and the sources disagree | [`Conflict::Unknown`] |
 //!
 //! Passwords that are set at runtime are recorded in order, so that a configuration which merely catches up with one of
 //! them does not replace a later one.
@@ -225,9 +224,9 @@ impl PasswordHistory {
         }
         let is_ignored = |password: &Hash| user.is_on && !user.passwords.contains(password);
         let previous = match &self.previous {
-            Previous::Unreadable if self.password.as_ref().is_some_and(is_ignored) => return Some(Conflict::Unknown),
-            Previous::Recorded(previous) if self.before_change().is_none() => previous,
-            _ => return None,
+            Previous::Recorded(_) if self.before_change().is_some() => return None,
+            Previous::Recorded(previous) => previous,
+            _ => return self.password.as_ref().is_some_and(is_ignored).then_some(Conflict::Unknown),
         };
 
         let is_newest = |password: Digest| {

@@ -67,15 +67,13 @@ fn after(is_external: bool, starts: &str) -> Result<String, Conflict> {
 #[test]
 fn the_source_that_has_changed_wins() {
     for (starts, expected) in [
-        ("a:x", "x"),
-        ("a:x a:x", "x"),
         ("a:a b:a", "b"),
         ("a:a b:a b:a", "b"),
         ("a:ax b:ax c:ax c:ax", "cx"),
         ("a:a b:a a:a", "a"),
-        ("a:x b:x b:x", "b"),
+        ("a:a a:x b:x b:x", "b"),
         (": a: a:", "a"),
-        ("a: b:", "b"),
+        (": a: b:", "b"),
         ("a:a a:x", "x"),
         ("a:a b:a b:x", "x"),
         ("a:a :a :a", "a"),
@@ -85,6 +83,14 @@ fn the_source_that_has_changed_wins() {
         for is_external in [false, true] {
             assert_eq!(after(is_external, starts).as_deref(), Ok(expected), "{starts}, {is_external}");
         }
+    }
+}
+
+#[test]
+fn a_first_start_cannot_choose_between_two_passwords() {
+    for is_external in [false, true] {
+        assert_eq!(after(is_external, "a:x"), Err(Conflict::Unknown));
+        assert_eq!(after(is_external, "a:"), Err(Conflict::Unknown));
     }
 }
 

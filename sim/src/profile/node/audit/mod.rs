@@ -12,11 +12,13 @@
 //! | `administration.rs` | settings, users and scripts read back as they were written |
 //! | `transactions.rs` | a running transaction keeps its permissions and scripts |
 //! | `passwords.rs` | a changed `requirepass` replaces the password in saved or shared users |
+//! | `forgotten_settings.rs` | a server refuses to start with the other engine, or without its password |
 //! | `probe.rs` | the connection that audits use |
 
 mod administration;
 mod connections;
 mod counters;
+mod forgotten_settings;
 mod limits;
 mod passwords;
 mod probe;

@@ -44,6 +44,9 @@ impl Client {
             self.env.sleep(Duration::from_millis(random.pick(&[20, 25, 30, 50, 100, 300, 2000])));
         }
         self.await_password(&members, "second", "first");
+        if count("a start with a forgotten setting is refused", !topology.is_cluster()) {
+            self.audit_forgotten_settings("second");
+        }
     }
 
     fn restart_with_password(&mut self, node: u8, password: &str, how: Stop) {
@@ -51,7 +54,7 @@ impl Client {
         self.stop(node, how, now_ns());
     }
 
-    fn log_in(&self, node: u8, password: &str) -> AuditResult<AuditProbe> {
+    pub(super) fn log_in(&self, node: u8, password: &str) -> AuditResult<AuditProbe> {
         let mut probe = AuditProbe::open(self.own_port(node))?;
         probe.expect(&format!("auth {password}"), "OK")?;
         Ok(probe)

@@ -8,16 +8,15 @@ use crate::base::coding::{Decoder, put_u64};
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 use crate::replication::position::{FOLLOWED_KEY, ORDER_KEY, decode_order};
-use crate::replication::psync::UNKNOWN_RESTORE;
 
 const VERSION: u8 = 1;
 
 /// The origin of a replica's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
-    /// The restore ID that the master reported, or `None` if none was recorded.
-    pub restore: Option<u64>,
-    /// Whether an operator has chosen the master with `REPLICAOF`, and no sync has been accepted since.
+    /// The master's ID if it is a cluster, and otherwise 0. `None` if nothing was recorded.
+    pub cluster: Option<u64>,
+    /// Whether an operator has chosen the master with `REPLICAOF`, and no sync has completed since.
     pub has_consent: bool,
 }
 
@@ -25,8 +24,7 @@ impl Followed {
     /// Reads a group's record. A malformed one matches no master.
     pub(in crate::command::db) fn read(store: &dyn Store) -> Result<Followed> {
         let Some(bytes) = store.get(FOLLOWED_KEY)? else { return Ok(Followed::default()) };
-        let malformed = Followed { restore: Some(UNKNOWN_RESTORE), has_consent: false };
-        Ok(Followed::decode(&bytes, last_order(store)?).unwrap_or(malformed))
+        Ok(Followed::decode(&bytes, last_order(store)?).unwrap_or_default())
     }
 
     /// Adds the record to `writes`. Consent applies only to `order`, because an older release may apply the next one.
@@ -37,8 +35,8 @@ impl Followed {
     fn encode(self, order: u64) -> Vec<u8> {
         let mut out = vec![VERSION];
         put_u64(&mut out, if self.has_consent { order } else { 0 });
-        if let Some(restore) = self.restore {
-            put_u64(&mut out, restore);
+        if let Some(cluster) = self.cluster {
+            put_u64(&mut out, cluster);
         }
         out
     }
@@ -47,8 +45,8 @@ impl Followed {
         let mut decoder = Decoder::new(bytes);
         decoder.u8().filter(|&version| version == VERSION)?;
         let consented_order = decoder.u64()?;
-        let restore = if decoder.is_empty() { None } else { Some(decoder.u64()?) };
-        decoder.is_empty().then_some(Followed { restore, has_consent: order > 0 && consented_order == order })
+        let cluster = if decoder.is_empty() { None } else { Some(decoder.u64()?) };
+        decoder.is_empty().then_some(Followed { cluster, has_consent: order > 0 && consented_order == order })
     }
 }
 
@@ -63,12 +61,12 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let followed = Followed { restore: Some(0x0102), has_consent: true };
+        let followed = Followed { cluster: Some(0x0102), has_consent: true };
         let bytes = b"\x01\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0";
         assert_eq!(followed.encode(7), bytes);
         assert_eq!(Followed::decode(bytes, 7), Some(followed));
         assert_eq!(Followed::decode(bytes, 8), Some(Followed { has_consent: false, ..followed }));
-        assert_eq!(Followed::decode(&bytes[..9], 7), Some(Followed { restore: None, ..followed }));
+        assert_eq!(Followed::decode(&bytes[..9], 7), Some(Followed { cluster: None, ..followed }));
         assert_eq!(Followed::decode(&bytes[..12], 7), None);
     }
 }

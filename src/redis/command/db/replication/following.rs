@@ -130,7 +130,7 @@ impl<E: Env> Following<E> {
         } else if stream_state(&*self.store)?.is_some() {
             // Write commands are still being rejected, so no write can be in progress.
             propagator.take_over(id)?;
-        } else {
+        } else if !stream_history(&*self.store)?.is_some_and(|history| history.is_ended()) {
             let turn = propagator.stream().turn();
             propagator.write_records(&turn, None, None)?;
         }
@@ -186,12 +186,12 @@ impl<E: Env> Following<E> {
         Ok(Some(term + 1))
     }
 
-    /// Uses up a cluster group's consent, and stores `restore` if there is one. Does nothing if `term` has ended.
+    /// Uses up a cluster group's consent, and stores the master's `cluster` ID if there is one. Does nothing if `term` has ended.
     pub(in crate::command::db) fn note_followed(
         &self,
         locks: &LockManager<E>,
         term: u64,
-        restore: Option<u64>,
+        cluster: Option<u64>,
     ) -> Result<()> {
         let _layout = locks.layout();
         let current = self.lock_term();
@@ -200,7 +200,7 @@ impl<E: Env> Following<E> {
         }
 
         let before = Followed::read(&*self.store)?;
-        let after = Followed { restore: restore.or(before.restore), has_consent: false };
+        let after = Followed { cluster: cluster.or(before.cluster), has_consent: false };
         if after != before {
             let mut writes = WriteBatch::new();
             after.put(&mut writes, 0);

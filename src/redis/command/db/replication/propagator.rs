@@ -53,8 +53,8 @@ pub(in crate::command::db) struct Propagator<E: Env> {
 pub struct ReplicaCopy<E: Env> {
     /// The snapshot.
     pub moment: DatabaseSnapshot,
-    /// The replication id.
-    pub id: ReplicationId,
+    /// The replication history at the snapshot.
+    pub history: History,
     /// The snapshot's replication position.
     pub position: StreamPosition,
     /// Reads the stream from the snapshot's position onward.
@@ -191,11 +191,18 @@ impl<E: Env> Propagator<E> {
     fn write_with_new_history(&self, writes: &mut WriteBatch, id: ReplicationId) -> Result<Position> {
         let turn = self.stream.turn();
         // Advance the offset, so that no earlier acknowledgment satisfies a `WAIT` for this batch.
-        let position = StreamPosition { offset: turn.state().1.offset + 1, database: 0 };
-        let history = History::new(id);
+        let (mut history, end) = turn.state();
+        let position = StreamPosition { offset: end.offset + 1, database: 0 };
         match self.cluster.get() {
-            Some(cluster) => cluster.put_records(writes, position, &history),
-            None => put_records(writes, Some(&history), Some(position)),
+            Some(cluster) => {
+                history = History::new(id);
+                cluster.put_records(writes, position, &history);
+            }
+            None => {
+                // No backlog has the skipped byte, but the former ID shows a replica that its data is still included.
+                history.succeed(id, end.offset);
+                put_records(writes, Some(&history), Some(position));
+            }
         }
         let written = self.store.write(writes)?;
 
@@ -379,7 +386,11 @@ impl<E: Env> Propagator<E> {
                 cluster.delete_records(&mut writes);
                 self.store.write(&mut writes)?;
             }
-            None if self.has_own_stream(following) => self.write_records(&turn, None, None)?,
+            None if self.has_own_stream(following) => {
+                let (history, position) = turn.state();
+                self.write_records(&turn, None, None)?;
+                self.write_records(&turn, Some(&history.ended(position.offset)), None)?;
+            }
             _ => return Ok(()),
         }
 
@@ -414,12 +425,15 @@ impl<E: Env> Propagator<E> {
     pub(super) fn take_over(&self, id: ReplicationId) -> Result<()> {
         let turn = self.turn_to_read();
         let previous = stream_state(&*self.store)?.filter(|(position, _)| position.offset > 0);
-        match &previous {
-            Some((position, history)) => self.stream.prepare(position.offset, Some(history)),
-            None => self.stream.prepare(FIRST_OFFSET, None),
-        }
+        let (position, history) = match stream_history(&*self.store)?.filter(History::is_ended) {
+            // Skipping a byte keeps the replicas of the ended stream from resuming across the writes since.
+            Some(ended) if previous.is_none() => {
+                (StreamPosition { offset: ended.former[0].end + 1, database: 0 }, History { id, ..ended })
+            }
+            _ => self.next_stream(previous.clone(), id),
+        };
 
-        let (position, history) = self.next_stream(previous, id);
+        self.stream.prepare(position.offset, previous.as_ref().map(|(_, history)| history));
         self.write_records(&turn, Some(&history), Some(position))?;
         self.stream.begin(history, position);
         Ok(())
@@ -473,7 +487,7 @@ impl<E: Env> Propagator<E> {
 
         let snapshot = snapshot()?;
         let (history, position) = turn.state();
-        Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
+        Ok(ReplicaCopy { moment: snapshot, history, position, reader: turn.reader(&self.stream) })
     }
 
     /// Atomically replaces the command log and takes a snapshot.

@@ -92,8 +92,8 @@ struct Loader<'d, E: Env> {
     left_out: SortedMap<ForeignType, u64>,
     /// Whether the file was written by Redis 8 or later.
     is_from_redis_8: bool,
-    /// The number of members that have an expiry from KeyDB's `EXPIREMEMBER`.
-    member_ttls: u64,
+    /// What was skipped apart from keys, and how often.
+    omissions: SortedMap<String, u64>,
     /// The master's function libraries when there are several groups, since they belong to no group.
     shared_libraries: Vec<Vec<u8>>,
 }
@@ -349,7 +349,7 @@ impl<'d, E: Env> Loader<'d, E> {
             settings,
             left_out: SortedMap::new(),
             is_from_redis_8: false,
-            member_ttls: 0,
+            omissions: SortedMap::new(),
             shared_libraries: Vec::new(),
         })
     }
@@ -368,8 +368,8 @@ impl<'d, E: Env> Loader<'d, E> {
 
     /// Logs and counts what was left out of a whole file.
     fn report_left_out(&self) {
-        if self.member_ttls > 0 {
-            logging::warn!(members = %self.member_ttls, "KeyDB's EXPIREMEMBER is not supported: members lost their TTLs");
+        for (what, count) in &self.omissions {
+            logging::warn!(%count, "skipped {what}");
         }
 
         let Some(settings) = self.settings else { return };
@@ -494,6 +494,14 @@ impl<E: Env> Content for Loader<'_, E> {
         true
     }
 
+    fn omitted(&mut self, what: &str) -> PieceResult {
+        if let Some(settings) = self.settings {
+            settings.check_omission(what).map_err(PieceError::Wrong)?;
+        }
+        *self.omissions.entry(what.to_owned()).or_default() += 1;
+        Ok(())
+    }
+
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
         match name {
@@ -501,7 +509,7 @@ impl<E: Env> Content for Loader<'_, E> {
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),
-            b"keydb-subexpire-when" => self.member_ttls += 1,
+            b"keydb-subexpire-when" => self.omitted("the TTL that KeyDB's EXPIREMEMBER has given a member")?,
             b"redis-ver" if is_redis_8(value) => {
                 self.is_from_redis_8 = true;
                 for part in self.parts.iter_mut().flatten() {

@@ -77,35 +77,15 @@ impl ReceiveBuffer {
 pub fn load_copy<E: Env>(
     env: &E,
     (groups, targets): (usize, &mut Vec<Target<'_, E>>),
-    copy: AnnouncedCopy,
-    read_more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
-    tick: &mut dyn FnMut(),
-    share: &mut TakeOther<'_>,
-) -> Result<LoadedCopy> {
-    let loaded = load_copy_unless_empty(env, (groups, targets), copy, read_more, tick, share, false)?;
-    Ok(loaded.expect("an empty snapshot is accepted"))
-}
-
-/// Like [`load_copy`], but changes nothing and returns `None` if `refuses_empty` is set and the snapshot has no keys.
-///
-/// # Errors
-/// Same as [`load_copy`].
-pub fn load_copy_unless_empty<E: Env>(
-    env: &E,
-    (groups, targets): (usize, &mut Vec<Target<'_, E>>),
     AnnouncedCopy { history, offset, end }: AnnouncedCopy,
     read_more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
     tick: &mut dyn FnMut(),
     share: &mut TakeOther<'_>,
-    refuses_empty: bool,
-) -> Result<Option<LoadedCopy>> {
+) -> Result<LoadedCopy> {
     let databases = |group| targets.iter().find(|target| target.group == group).map(|target| target.databases);
     let read = move |content: &mut dyn Content| read_snapshot(&read_more, end, content);
     let (mut received, rest) = dump::receive(env, (0..groups).map(databases), Path::new(SNAPSHOT_NAME), read, tick)?;
     let [keys, total_keys, announced] = received.keys();
-    if refuses_empty && total_keys == 0 {
-        return Ok(None);
-    }
 
     if let Some(libraries) = received.shared_libraries()
         && targets.iter().any(|target| target.group == 0 && target.databases.term() == target.term)
@@ -125,7 +105,7 @@ pub fn load_copy_unless_empty<E: Env>(
     if total_keys != announced {
         logging::warn!(keys = %total_keys, %announced, "key count mismatch in the master's snapshot");
     }
-    Ok(Some(LoadedCopy { keys, rest }))
+    Ok(LoadedCopy { keys, rest })
 }
 
 /// Passes a snapshot to `content` and verifies its end. Returns any bytes already read past it.

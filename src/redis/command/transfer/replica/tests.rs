@@ -202,7 +202,7 @@ fn a_later_leader_knows_the_source_and_the_consent() {
     let at_next_leader = || {
         group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
         let followed = group.followed().unwrap();
-        (followed.restore, followed.has_consent)
+        (followed.cluster, followed.has_consent)
     };
     assert_eq!(at_next_leader(), (None, true));
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::env::Env;
-use crate::persistence::append_only::locate::{exists, locate_log, logs_in, warning_about_other_logs};
+use crate::persistence::append_only::locate::{exists, locate_log, logs_in, objection_to_other_logs};
 
 fn located(path: &Path) -> Result<Option<String>, String> {
     locate_log(&StdEnv, path).map(|log| log.map(|log| log.file_name)).map_err(|error| error.to_string())
@@ -42,16 +42,16 @@ fn a_base_stands_for_its_log_only_if_no_commands_follow() {
         fs::write(&base, "REDIS0011").unwrap();
 
         assert_eq!(located(&base).is_ok(), is_whole);
-        assert_eq!(warning_about_other_logs(StdEnv.disk(), &base, "appendonlydir"), None);
+        assert_eq!(objection_to_other_logs(StdEnv.disk(), &base, "appendonlydir"), None);
     }
 }
 
 #[test]
-fn a_file_next_to_a_log_gets_a_warning() {
+fn a_file_next_to_a_log_may_be_outdated() {
     let dir = log_dir(&["SET a 1"], 0);
     for name in ["dump.rdb", "appendonly.aof"] {
-        let warning = warning_about_other_logs(StdEnv.disk(), &dir.path().join(name), "appendonlydir").unwrap();
-        assert!(warning.contains("appendonlydir/appendonly.aof.manifest"), "{warning}");
+        let objection = objection_to_other_logs(StdEnv.disk(), &dir.path().join(name), "appendonlydir").unwrap();
+        assert!(objection.contains("appendonlydir/appendonly.aof.manifest"), "{objection}");
     }
 }
 
@@ -65,7 +65,7 @@ fn a_single_file_is_not_confused_with_parts_of_the_same_name() {
 
     fs::remove_file(paths.manifest()).unwrap();
     assert_eq!(located(&file), Ok(Some("appendonly.aof".to_owned())));
-    assert!(warning_about_other_logs(StdEnv.disk(), &file, "appendonlydir").unwrap().contains("1.incr.aof"));
+    assert!(objection_to_other_logs(StdEnv.disk(), &file, "appendonlydir").unwrap().contains("1.incr.aof"));
 }
 
 #[test]

@@ -1,0 +1,270 @@
+//! [`Dataset`]: keeps the [`DatasetRecord`] of a running server, and refuses a start that contradicts it.
+//!
+//! | the record says | the server refuses | unless the operator confirms it with |
+//! |---|---|---|
+//! | where the latest writes are | to start with [other files](contradictions) | `--confirm storage` |
+//! | that the data has a password | to start without one | `--confirm no-password` |
+//! | where the data comes from | a full resync that may lack some of it | `REPLICAOF` |
+//!
+//! Memory-engine servers may share a directory, so one with its own file names has its own record. A server that
+//! persists nothing has none, and a cluster node has one only if there is something to remember.
+//!
+//! **Invariant:** the record names a file before that gets a write which the previous one lacks. **Tripped by**
+//! `server_trusts_its_settings`. **Checked by** `sim/src/profile/node/audit/forgotten_settings.rs`.
+//!
+//! **Limits:** a server must be able to start on a full or read-only disk, so a failed update is only retried.
+
+mod contradictions;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, Role, Storage};
+
+use crate::base::Error;
+use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
+use crate::planted;
+use crate::repository::restore::USERS_FILE;
+use crate::server::config::file::empty::DISK_ENGINE_MARKER;
+use crate::server::config::security::Confirmation;
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::{HostEnv, Mutex};
+
+pub(crate) use contradictions::has_keys;
+
+/// The files in which releases up to 0.5.0 kept the ID of a dataset, and that of its last restore.
+const OLD_ID_FILE: &str = "dataset-id";
+const OLD_RESTORE_FILE: &str = "restore-id";
+
+/// A server's knowledge of its data.
+pub(crate) struct Dataset {
+    pub(crate) id: u64,
+    pub(crate) is_restored: bool,
+    is_node: bool,
+    /// Where the latest writes were at startup, according to the directory's main record.
+    main_storage: Storage,
+    /// Held during disk I/O.
+    state: Mutex<State>,
+}
+
+struct State {
+    path: PathBuf,
+    record: DatasetRecord,
+    /// The contents of the file, if there is one.
+    stored: Option<DatasetRecord>,
+    /// Files that the record has taken over from, and which are deleted once it is stored.
+    superseded: Vec<PathBuf>,
+    has_failed: bool,
+}
+
+/// Returns the name of the record for a server with these settings.
+pub(crate) fn file_name(config: &Config) -> String {
+    let names = [setting::DBFILENAME.parameter, setting::APPENDDIRNAME.parameter, setting::APPENDFILENAME.parameter];
+    if config.engine == EngineKind::Aidb || names.iter().all(|name| config.get(name) == name.default) {
+        return DATASET_FILE.to_owned();
+    }
+    format!("{DATASET_FILE}-{:08x}", crc32fast::hash(names.map(|name| config.get(name)).join("/").as_bytes()))
+}
+
+/// Builds the record of a directory that has none, from what an earlier release may have left there.
+fn migrate(config: &Config) -> Result<DatasetRecord, ServerError> {
+    let read_id = |name: &str| -> Result<Option<u64>, ServerError> {
+        let path = config.data_dir.join(name);
+        match read_file(HostEnv.disk(), &path) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(failure!("cannot read {}: {error}", path.display())),
+            Ok(bytes) => {
+                let digits = String::from_utf8_lossy(&bytes).split_whitespace().next().map(str::to_owned);
+                Ok(digits.and_then(|digits| u64::from_str_radix(&digits, 16).ok()).filter(|id| *id != 0))
+            }
+        }
+    };
+
+    let restore = read_id(OLD_RESTORE_FILE)?;
+    let id = restore.or(read_id(OLD_ID_FILE)?).unwrap_or_else(|| HostEnv.rand_u64());
+    let storage = if config.has_file(DISK_ENGINE_MARKER) { Storage::Engine } else { Storage::Unknown };
+    Ok(DatasetRecord { is_restored: restore.is_some(), storage, ..DatasetRecord::new(id) })
+}
+
+/// Identifies the contents of an RDB file by its length, its header and its checksum. A missing file has the value 0.
+fn fingerprint(path: &Path) -> Result<u64, Error> {
+    const END_BYTES: u64 = 256;
+
+    let read = || {
+        let file = HostEnv.disk().open(path, OpenMode::Read)?;
+        let len = file.len()?;
+        let mut hasher = crc32fast::Hasher::new();
+        let mut end = vec![0; len.min(END_BYTES) as usize];
+        for offset in [0, len.saturating_sub(END_BYTES)] {
+            file.read_exact_at(&mut end, offset)?;
+            hasher.update(&end);
+        }
+        Ok::<_, std::io::Error>(len << 32 | u64::from(hasher.finalize()))
+    };
+    read()
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(Error::io("read", path, error)) })
+}
+
+impl Dataset {
+    /// Reads the record, and checks that the server would load the latest data. Writes nothing.
+    ///
+    /// # Errors
+    /// Fails if the record is unreadable or contradicts the settings. The message gives the remedy.
+    pub(crate) fn open(config: &Config) -> Result<Dataset, ServerError> {
+        let main_path = config.data_dir.join(DATASET_FILE);
+        let path = config.data_dir.join(file_name(config));
+        let mut superseded = Vec::new();
+        for name in [OLD_ID_FILE, OLD_RESTORE_FILE, DISK_ENGINE_MARKER] {
+            superseded.extend((path == main_path && config.has_file(name)).then(|| config.data_dir.join(name)));
+        }
+
+        let stored_main = DatasetRecord::read(&HostEnv, &main_path)?;
+        let main = stored_main.clone().map_or_else(|| migrate(config), Ok)?;
+        let stored = if path == main_path { stored_main } else { DatasetRecord::read(&HostEnv, &path)? };
+        let record = match &stored {
+            Some(stored) => stored.clone(),
+            None if path == main_path => main.clone(),
+            // A restore does not know which file names the server will use.
+            None if main.role == Role::Restored && main.storage == Storage::Rdb => {
+                superseded.push(main_path);
+                main.clone()
+            }
+            None => DatasetRecord::new(HostEnv.rand_u64()),
+        };
+
+        let checked = contradictions::check(config, record.storage, main.storage);
+        planted!(HostEnv, "server_trusts_its_settings" => let checked = Ok::<_, ServerError>(()));
+        checked?;
+        Ok(Dataset {
+            id: record.id,
+            is_restored: record.is_restored,
+            is_node: config.is_in_cluster(),
+            main_storage: main.storage,
+            state: Mutex::new(State { path, record, stored, superseded, has_failed: false }),
+        })
+    }
+
+    /// Checks that a server whose `default` user is not protected exposes no data that was.
+    ///
+    /// # Errors
+    /// Fails if it would. The message gives the remedy.
+    pub(crate) fn check_open_access(&self, config: &Config) -> Result<(), ServerError> {
+        planted!(HostEnv, "server_trusts_its_settings" => return Ok(()));
+        if !self.state.lock().record.is_protected || config.confirms(Confirmation::NoPassword) {
+            return Ok(());
+        }
+
+        let dir = config.data_dir.display();
+        let is_unused = config.has_file(USERS_FILE) && config.value(setting::ACLFILE).is_empty();
+        let users =
+            if is_unused { format!("load its users with --aclfile {USERS_FILE}") } else { "define that user".into() };
+        Err(failure!(
+            "the data in {dir} had a password, but these settings give the default user full access without one: set \
+             requirepass, {users}, or start once with `--confirm no-password`"
+        ))
+    }
+
+    /// Records the outcome of the start, once the data is loaded and before any client writes.
+    pub(crate) fn begin(&self, config: &Config, has_log: bool, is_protected: bool) {
+        let is_confirmed = config.confirms(Confirmation::Storage);
+        let storage = match config.engine {
+            _ if self.is_node => (self.main_storage != Storage::Unknown).then_some(Storage::Cluster),
+            EngineKind::Aidb => Some(Storage::Engine),
+            EngineKind::Memory if has_log => Some(Storage::Aof),
+            EngineKind::Memory => (is_confirmed || !config.save_points().is_empty()).then_some(Storage::Rdb),
+        };
+        self.update(|record| {
+            record.storage = storage.unwrap_or(record.storage);
+            record.is_protected = is_protected;
+        });
+
+        let main_path = config.data_dir.join(DATASET_FILE);
+        if is_confirmed && self.main_storage == Storage::Engine && self.state.lock().path != main_path {
+            let main = DatasetRecord { storage: Storage::Rdb, is_protected, ..DatasetRecord::new(self.id) };
+            if let Err(error) = main.write(&HostEnv, &main_path) {
+                tracing::warn!(%error, "cannot record the change of engine, so the next start needs --confirm too");
+            }
+        }
+    }
+
+    /// Records that the RDB file is about to get writes that the append-only file lacks.
+    ///
+    /// # Errors
+    /// Any I/O error, in which case the file must not be written.
+    pub(crate) fn note_snapshot_only(&self) -> Result<(), Error> {
+        self.try_update(|record| record.storage = Storage::Rdb)
+    }
+
+    /// Records that the append-only file, if there is one, has the same data as the RDB file at `dump`.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub(crate) fn note_files_agree(&self, dump: &Path) -> Result<(), Error> {
+        let fingerprint = fingerprint(dump)?;
+        self.try_update(|record| record.storage = Storage::Both(fingerprint))
+    }
+
+    /// Records that the append-only file is complete, and gets all further writes.
+    pub(crate) fn note_logging(&self) {
+        self.update(|record| record.storage = Storage::Aof);
+    }
+
+    pub(crate) fn note_protection(&self, is_protected: impl FnOnce() -> bool) {
+        self.update(|record| record.is_protected = is_protected());
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.state.lock().record.role.clone()
+    }
+
+    /// Replaces the role with what `change` returns for the current one.
+    pub(crate) fn change_role(&self, change: impl FnOnce(&Role) -> Role) {
+        self.update(|record| record.role = change(&record.role));
+    }
+
+    /// Moves the record if the server's file names have changed.
+    pub(crate) fn adopt(&self, config: &Config) {
+        let path = config.data_dir.join(file_name(config));
+        let mut state = self.state.lock();
+        if state.path != path {
+            state.path = path;
+            state.stored = None;
+        }
+    }
+
+    /// Changes the record, and stores it if necessary. Any later call retries a failure. Blocks on disk I/O.
+    fn update(&self, change: impl FnOnce(&mut DatasetRecord)) {
+        let updated = self.try_update(change);
+        let had_failed = std::mem::replace(&mut self.state.lock().has_failed, updated.is_err());
+        if let Err(error) = updated
+            && !had_failed
+        {
+            tracing::warn!(%error, "cannot update the dataset record; retrying every second");
+        }
+    }
+
+    fn try_update(&self, change: impl FnOnce(&mut DatasetRecord)) -> Result<(), Error> {
+        let state = &mut *self.state.lock();
+        change(&mut state.record);
+        let State { path, record, stored, superseded, .. } = state;
+        let is_needed = stored.is_some() || record.storage != Storage::Unknown || self.is_node && record.is_protected;
+        if !is_needed {
+            return Ok(());
+        }
+
+        if stored.as_ref() != Some(record) {
+            let dir = path.parent().unwrap_or(path);
+            HostEnv.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
+            // After a failure, the file may have either version.
+            *stored = Some(DatasetRecord::new(0));
+            record.write(&HostEnv, path)?;
+            *stored = Some(record.clone());
+        }
+        for path in superseded.drain(..) {
+            // Ignore the result: the record outranks these files.
+            let _ = HostEnv.disk().remove(&path);
+        }
+        Ok(())
+    }
+}
