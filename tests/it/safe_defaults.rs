@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::backups::tool;
+use crate::cluster::free_addresses;
 use crate::support::{Process, Raw, command, eventually, free_port, image};
 
 /// Returns the error of a server that must not start.
@@ -144,4 +146,61 @@ fn a_server_with_a_key_leaves_no_plaintext() {
     await_info(&server, "everything", "backup_in_progress:0");
     assert_eq!(server.terminate(), Some(0));
     assert!(!image(&target).is_empty() && !has_plaintext(scratch.path()));
+}
+
+#[test]
+fn a_forgotten_file_name_hides_no_data_and_no_password() {
+    let port = free_port().port().to_string();
+    for (persistence, name) in [("", "--appendfilename"), ("", "--appenddirname"), ("--save=60 1", "--dbfilename")] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut flags = vec!["--port", &port, "--engine", "memory"];
+        flags.extend(persistence.split_terminator('='));
+        let complete = [&flags[..], &[name, "own", "--requirepass", "word"]].concat();
+        let server = Process::start(dir.path(), &complete);
+        server.connect().ask("AUTH word\r\nSET key 1", "+OK\r\n+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+
+        for flags in [&flags[..], &flags[..2]] {
+            assert!(refusal(&mut command(dir.path(), flags)).contains("last wrote to"), "{name}");
+        }
+        assert!(refusal(command(dir.path(), &flags).args(["--confirm", "storage"])).contains("no-password"));
+
+        // The other name does not matter.
+        let other = if persistence.is_empty() { "--dbfilename" } else { "--appendfilename" };
+        let server = Process::start(dir.path(), &[&complete[..], &[other, "unused"]].concat());
+        server.connect().ask("AUTH word\r\nGET key", "+OK\r\n$1\r\n1\r\n");
+    }
+}
+
+#[test]
+fn a_dump_that_appears_after_a_clean_stop_is_not_ignored() {
+    let [own, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    for dir in [&own, &other] {
+        let server = Process::start(dir.path(), &["--engine", "memory"]);
+        server.connect().ask(&format!("SET {} 1\r\nSAVE", dir.path().display()), "+OK\r\n+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+    }
+    assert_eq!(Process::start(own.path(), &["--engine", "memory"]).terminate(), Some(0));
+
+    std::fs::copy(other.path().join("dump.rdb"), own.path().join("dump.rdb")).expect("copied");
+    assert!(refusal(&mut command(own.path(), &["--engine", "memory"])).contains("RDB file that may be newer"));
+}
+
+#[test]
+fn a_copy_of_a_directory_still_needs_a_password() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let [dir, copy, node] = ["data", "copy", "node"].map(|name| format!("{}/{name}", scratch.path().display()));
+    let server = Process::start(dir.as_ref(), &["--requirepass", "word"]);
+    server.connect().ask("AUTH word\r\nSET key 1", "+OK\r\n+OK\r\n");
+    assert_eq!(server.terminate(), Some(0));
+
+    assert!(tool(&["backup", "create", &dir, &copy]).is_err_and(|why| why.contains("send BACKUP")));
+    tool(&["checkpoint", &dir, &copy]).expect("a copy");
+    assert!(refusal(&mut command(copy.as_ref(), &[])).contains("had a password"));
+    if cfg!(target_os = "linux") {
+        let address = free_addresses()[0];
+        let flags = format!("--port {} --cluster-nodes {address} --cluster-load {dir}", address.port());
+        let output = command(node.as_ref(), &[]).args(flags.split(' ')).output().expect("aikv runs");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("had a password"), "{output:?}");
+    }
 }

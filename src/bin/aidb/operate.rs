@@ -5,9 +5,9 @@ use crate::keys::KeyFile;
 use crate::output::{Output, print_line, print_stderr, unescape};
 use crate::permissions;
 use crate::repository;
-use aidb::env::StdEnv;
+use aidb::env::{Env, StdEnv};
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
-use aidb_command::internal::{Uncovered, rekey_server_files, repair_directory};
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, Storage, Uncovered, rekey_server_files, repair_directory};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
@@ -97,9 +97,20 @@ fn report_uncovered(files: &[Uncovered]) -> Result<(), String> {
 pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<(), String> {
     let db = open(dir, keys)?;
     crate::directory::warn_of_internal_records(dir);
+    let is_protected = has_password(dir)?;
     let report = db.checkpoint(target).map_err(|error| error.to_string())?;
+    if is_protected {
+        let record = DatasetRecord::restored(StdEnv.rand_u64(), Storage::Engine, true);
+        record.write(&StdEnv, &target.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+    }
     print_line(&format!("{}: {report}", target.display()))?;
     db.close().map_err(|error| error.to_string())
+}
+
+/// Returns whether `dir` belongs to a server that has a password.
+fn has_password(dir: &Path) -> Result<bool, String> {
+    let record = DatasetRecord::read(&StdEnv, &dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+    Ok(record.is_some_and(|record| record.is_protected))
 }
 
 pub(crate) const BACKUP_HELP: &str = "Examples:
@@ -208,6 +219,10 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
         Backup::Create { backups, .. } if find_server_backups(backups)?.is_some() => {
             Err(format!("{} is a target for server backups: to add one, send BACKUP to the server", backups.display()))
         }
+        Backup::Create { dir, .. } if has_password(dir)? => Err(format!(
+            "{} belongs to a server with a password, which this backup would omit: send BACKUP to the server",
+            dir.display()
+        )),
         Backup::List { backups } if let Some(found) = find_server_backups(backups)? => repository::list(&found),
         Backup::Purge { backups, keep } if let Some(found) = find_server_backups(backups)? => {
             repository::purge(&found, *keep)

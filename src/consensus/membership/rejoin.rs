@@ -105,6 +105,12 @@ pub(super) fn replace<P: Platform>(
 ) -> Result<Admission, Failure> {
     let why = finding.trim_start_matches(PERMANENT_PREFIX);
     let lock = dir.env().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
+    if settings.first_nodes()?.len() == 1 && contacts(dir, &**settings)?.len() == 1 {
+        return Err(failure!(
+            "{why}, and the cluster has no other node to repair it from: put it back, or restore a backup"
+        ));
+    }
+
     logging::error!(reason = %why, "rejoining the cluster as a new node to repair the data directory");
     let apply = async {
         let contacts = contacts(dir, &**settings)?;

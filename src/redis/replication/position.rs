@@ -167,6 +167,12 @@ impl History {
         }
         self.former.insert(0, FormerId { id: self.id, end: offset });
         self.former.retain(|former| former.id != id);
+        // A master in a crash loop must not push out the ID that its replicas have with IDs that got no writes.
+        if self.former.len() > FORMER_IDS_MAX
+            && let Some(at) = self.former[1..].array_windows().position(|[later, earlier]| later.end == earlier.end)
+        {
+            self.former.remove(at + 1);
+        }
         self.former.truncate(FORMER_IDS_MAX);
         self.id = id;
     }
@@ -247,6 +253,15 @@ mod tests {
 
     fn id(byte: u8) -> ReplicationId {
         ReplicationId([byte; ID_BYTES])
+    }
+
+    #[test]
+    fn restarts_without_writes_keep_the_last_id_that_had_some() {
+        let mut history = History::new(id(1));
+        for byte in 2..40 {
+            history.succeed(id(byte), 100);
+        }
+        assert!(history.includes(id(1), 100) && history.includes(id(38), 100));
     }
 
     #[test]

@@ -9,6 +9,10 @@
 //! storage aof                where the latest writes are: `unknown`, `aidb`, `cluster`, `aof`, `rdb` or `both FINGERPRINT`
 //! access protected           `protected` if the default user has a password or restrictions, else `open`
 //! role replica 0             `master`, `restored`, `consent HOST PORT`, `syncing ID OFFSET` or `replica CLUSTER`
+//! port 18eb                  only for the memory engine: the port of the server that uses the files
+//! rdb dump.rdb               the name of its RDB file, with escapes
+//! aof appendonlydir/a.aof    the name of its append-only file, with escapes
+//! dump 5d00c0ffee            only after a clean stop with a log: the fingerprint of the RDB file
 //! crc 1c291ca3               the CRC-32 of the lines above
 //! ```
 //!
@@ -56,6 +60,17 @@ pub enum Role {
     Replica(u64),
 }
 
+/// A memory-engine server, several of which may share a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryServer {
+    /// Its client port, or 0 if that is not fixed.
+    pub port: u16,
+    /// The name of its RDB file, on one line.
+    pub rdb: String,
+    /// The path of its append-only file within the directory, on one line.
+    pub aof: String,
+}
+
 /// The contents of a [`DATASET_FILE`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatasetRecord {
@@ -69,13 +84,24 @@ pub struct DatasetRecord {
     pub is_protected: bool,
     /// Where the data comes from.
     pub role: Role,
+    /// The server that last used the files, if they are the memory engine's.
+    pub server: Option<MemoryServer>,
+    /// The fingerprint of the RDB file when a server with a log has stopped, which reveals a later replacement.
+    pub dump: Option<u64>,
 }
 
 impl DatasetRecord {
     /// Describes a dataset about which nothing is known.
     pub fn new(id: u64) -> DatasetRecord {
-        let id = id.max(1);
-        DatasetRecord { id, is_restored: false, storage: Storage::Unknown, is_protected: false, role: Role::Master }
+        DatasetRecord {
+            id: id.max(1),
+            is_restored: false,
+            storage: Storage::Unknown,
+            is_protected: false,
+            role: Role::Master,
+            server: None,
+            dump: None,
+        }
     }
 
     /// Describes data that a restore or an import has just written to `storage`.
@@ -109,7 +135,13 @@ impl DatasetRecord {
         let DatasetRecord { id, storage, role, .. } = self;
         let origin = if self.is_restored { "restored" } else { "new" };
         let access = if self.is_protected { "protected" } else { "open" };
-        let fields = format!("id {id:016x}\norigin {origin}\nstorage {storage}\naccess {access}\nrole {role}\n");
+        let mut fields = format!("id {id:016x}\norigin {origin}\nstorage {storage}\naccess {access}\nrole {role}\n");
+        if let Some(MemoryServer { port, rdb, aof }) = &self.server {
+            fields += &format!("port {port:x}\nrdb {rdb}\naof {aof}\n");
+        }
+        if let Some(fingerprint) = self.dump {
+            fields += &format!("dump {fingerprint:x}\n");
+        }
         format!("{fields}crc {:08x}\n", crc32fast::hash(fields.as_bytes())).into_bytes()
     }
 
@@ -120,12 +152,18 @@ impl DatasetRecord {
         }
 
         let field = |name: &str| fields.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let server = || {
+            let port = hex(field("port")?)?.try_into().ok()?;
+            Some(MemoryServer { port, rdb: field("rdb")?.to_owned(), aof: field("aof")?.to_owned() })
+        };
         Some(DatasetRecord {
             id: hex(field("id")?)?,
             is_restored: field("origin")? == "restored",
             storage: Storage::parse(field("storage")?)?,
             is_protected: field("access")? != "open",
             role: Role::parse(field("role")?)?,
+            server: server(),
+            dump: field("dump").and_then(hex),
         })
     }
 }
@@ -203,7 +241,8 @@ mod tests {
         let consent = Role::Consent("crc".to_owned(), 6379);
         let roles = [Role::Master, Role::Restored, consent, Role::Syncing(ReplicationId([3; 20]), 9), Role::Replica(5)];
         for (storage, role) in storages.into_iter().zip(roles.into_iter().cycle()) {
-            let record = DatasetRecord { storage, role, ..DatasetRecord::new(1) };
+            let server = Some(MemoryServer { port: 6379, rdb: "crc 1".to_owned(), aof: "a/b".to_owned() });
+            let record = DatasetRecord { storage, role, server, dump: Some(9), ..DatasetRecord::new(1) };
             let bytes = record.encode();
             assert_eq!(DatasetRecord::decode(&bytes), Some(record));
             for bit in 0..bytes.len() * 8 {

@@ -233,7 +233,7 @@ impl Cluster {
         let listener = bind_link_port(members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         if !place.has_joined {
-            load(config, members, &mut |_, _| ())?;
+            load(parts.users.commands, config, members, &mut |_, _| ())?;
         }
 
         let keys = options.encryption.clone();

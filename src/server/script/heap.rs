@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::vm::{Control, MEMORY_BYTES_MAX, Vm, hook_instructions};
+use super::vm::{Control, ENDED, MEMORY_BYTES_MAX, Vm, hook_instructions};
 use crate::base::memory_pool::ProcessMemory;
 use crate::command::Outcome;
 use crate::command::db::Ctx;
@@ -22,16 +22,17 @@ const PRESSED_HOOK_INSTRUCTIONS: u32 = 500;
 /// Keeps an encoder's output, which is built outside the Lua state and then copied into it, within the free memory.
 pub(super) struct OutputLimit<'c> {
     control: &'c Control,
+    is_interrupted: &'c dyn Fn() -> bool,
     /// The length up to which no check is needed, or 0 once one has failed.
     checked_bytes: usize,
 }
 
-impl OutputLimit<'_> {
-    pub(super) fn new(control: &Control) -> OutputLimit<'_> {
-        OutputLimit { control, checked_bytes: FREE_BYTES }
+impl<'c> OutputLimit<'c> {
+    pub(super) fn new(control: &'c Control, is_interrupted: &'c dyn Fn() -> bool) -> OutputLimit<'c> {
+        OutputLimit { control, is_interrupted, checked_bytes: FREE_BYTES }
     }
 
-    /// Fails like an allocation in Lua if there is no room for a copy of `output`.
+    /// Fails like an allocation in Lua if there is no room for a copy of `output`, or if the script has to end.
     #[inline]
     pub(super) fn check(&mut self, output: &[u8]) -> Result<(), &'static str> {
         if output.len() <= self.checked_bytes { Ok(()) } else { self.measure(output.len()) }
@@ -39,6 +40,10 @@ impl OutputLimit<'_> {
 
     #[cold]
     fn measure(&mut self, bytes: usize) -> Result<(), &'static str> {
+        if (self.is_interrupted)() {
+            return Err(ENDED);
+        }
+
         let fits = |process: &ProcessMemory| {
             // A process that is too large without the output relies on swap or a soft limit.
             let is_far = || process.resident_bytes().abs_diff(process.critical_bytes()) > bytes;

@@ -162,9 +162,7 @@ impl HostSlot {
             table.raw_set(name, unsafe { closure(lua, function, upvalues) }?)?;
         }
 
-        // SAFETY: these are the upvalues of `watched`.
-        let watch = |lua: &Lua, upvalues: (Function, Table, Function)| unsafe { closure(lua, watched, upvalues) };
-        host.raw_set("watch", lua.create_function(watch)?)
+        Ok(())
     }
 
     /// Installs a hook that passes the current time to the host and to `check` every `instructions` instructions.
@@ -270,23 +268,6 @@ unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
         Some(0)
     };
     unsafe { enter(state, body) }
-}
-
-/// Wraps upvalue 1, a Lua library function without upvalues. If the first argument is a key in upvalue 2, calls upvalue
-/// 3 first. The wrapped function runs in this frame so that its errors keep their name and line.
-unsafe extern "C-unwind" fn watched(state: *mut lua_State) -> c_int {
-    unsafe {
-        if ffi::lua_gettop(state) > 0 {
-            ffi::lua_pushvalue(state, 1);
-            if ffi::lua_rawget(state, ffi::lua_upvalueindex(2)) != ffi::LUA_TNIL {
-                ffi::lua_pushvalue(state, ffi::lua_upvalueindex(3));
-                ffi::lua_call(state, 0, 0);
-            }
-            ffi::lua_pop(state, 1);
-        }
-        let Some(function) = ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1)) else { return 0 };
-        function(state)
-    }
 }
 
 #[cfg(test)]

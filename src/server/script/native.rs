@@ -73,14 +73,14 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
         let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
         let Scratch { control, slot, buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
         buffer.clear();
-        let limit = OutputLimit::new(control);
         let is_interrupted = &|| {
             let now = HostEnv.now();
             slot.note_time(now);
             control.is_over(now)
         };
+        let limit = OutputLimit::new(control, is_interrupted);
         let arguments = ffi::lua_gettop(state);
-        let mut call = Call { stack: Stack::new(state), arguments, name, buffer, limit, json, is_interrupted };
+        let mut call = Call { stack: Stack::new(state), arguments, name, buffer, limit, json, control, is_interrupted };
         if run(&mut call).map_err(|text| *call.buffer = text.into_bytes()).is_err() {
             call.truncate(0);
             ffi::luaL_where(state, caller_level(state));
@@ -116,6 +116,7 @@ pub(super) struct Call<'c> {
     /// The number of arguments.
     pub(super) arguments: c_int,
     pub(super) name: &'static str,
+    pub(super) control: &'c Control,
     /// A scratch buffer, empty at the start of each call.
     pub(super) buffer: &'c mut Vec<u8>,
     pub(super) limit: OutputLimit<'c>,

@@ -10,6 +10,8 @@
 //!
 //! Source: section 5.4.1 of the Lua 5.1 reference manual.
 
+use super::vm::ENDED;
+
 const CAPTURES_MAX: usize = 32;
 const DEPTH_MAX: u32 = 1000;
 /// The number of steps between two checks for an interruption.
@@ -111,7 +113,7 @@ impl<'a> Matcher<'a> {
             return Ok(());
         }
         self.steps = 0;
-        if (self.is_interrupted)() { Err("the script was ended") } else { Ok(()) }
+        if (self.is_interrupted)() { Err(ENDED) } else { Ok(()) }
     }
 
     /// Matches the rest of the pattern at the offset `at`, and returns where the match ends.

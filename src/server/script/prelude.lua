@@ -23,9 +23,6 @@ end
 -- Maps each guard to its real table.
 local behind = {}
 
--- Of Lua's functions, only this one and rawset add to a table past its metatable.
-table.insert = host.watch(table.insert, behind, host.taint)
-
 local function refuse()
     error(READONLY, 2)
 end
@@ -77,7 +74,7 @@ end
 -- These replace functions that could crash or stall the server. See standard.rs.
 local standard = host.standard
 local check_gmatch, gsub, scan = standard.gmatch, standard.gsub, standard.scan
-known.unpack, string.find, string.match = standard.unpack, standard.find, standard.match
+known.unpack, string.find, string.match, table.insert = standard.unpack, standard.find, standard.match, standard.insert
 
 function string.gmatch(...)
     local subject, pattern = check_gmatch(...)
@@ -199,6 +196,10 @@ end
 
 function known.xpcall(fun, handler)
     return note_starvation(xpcall(fun, function(problem)
+        -- The error that ends a script is raised inside the hook, where no hook could end the handler.
+        if standard.is_interrupted() then
+            return problem
+        end
         return handler(host.reveal(problem))
     end))
 end

@@ -337,6 +337,12 @@ impl Host for Calls<'_, '_, '_, '_> {
     }
 
     fn reserve_reply(&mut self, bytes: usize) -> bool {
+        let now = HostEnv.now();
+        self.note_time(now);
+        if self.control.is_over(now) {
+            return false;
+        }
+
         if self.end.is_none() {
             self.end = self.heap.charge(self.ctx, self.vm).err();
         }

@@ -1,19 +1,31 @@
 //! Replacements for the functions of Lua's standard library that a script could use to crash or stall the server.
 //!
-//! Lua's `unpack` overflows an integer in its range check (CVE-2025-46817), and its pattern functions use a matcher that
-//! [has no limits](super::pattern). A native function cannot call back into Lua, so `prelude.lua` builds `gmatch`, and
-//! `gsub` with a function or a table, on top of `scan`.
+//! Lua's `unpack` overflows an integer in its range check (CVE-2025-46817), its `table.insert` may shift two billion
+//! absent elements, and its pattern functions use a matcher that [has no limits](super::pattern). A native function
+//! cannot call back into Lua, so `prelude.lua` builds `gmatch`, and `gsub` with a function or a table, on top of `scan`.
 
 use std::ffi::c_int;
 use std::io::Write as _;
+use std::sync::atomic::Ordering;
 
 use super::native::{Call, Native, Outcome, bad_argument};
 use super::pattern::{Capture, Matcher, Span, until_zero};
 use super::stack::Item;
+use super::vm::ENDED;
 
-pub(super) const FUNCTIONS: &[Native] =
-    &[("unpack", unpack), ("find", find), ("match", first_match), ("gmatch", gmatch), ("gsub", gsub), ("scan", scan)];
+pub(super) const FUNCTIONS: &[Native] = &[
+    ("unpack", unpack),
+    ("insert", insert),
+    ("find", find),
+    ("match", first_match),
+    ("gmatch", gmatch),
+    ("gsub", gsub),
+    ("scan", scan),
+    ("is_interrupted", is_interrupted),
+];
 
+/// The number of elements that `insert` moves between two checks for an interruption.
+const MOVES_PER_CHECK: c_int = 1 << 12;
 /// A pattern without these bytes is a plain string.
 const SPECIAL_BYTES: &[u8] = b"^$*+?.([%-";
 
@@ -48,12 +60,49 @@ fn start_offset(call: &Call<'_>, subject: &[u8]) -> Outcome<usize> {
     Ok(offset.clamp(0, len) as usize)
 }
 
-fn unpack(call: &mut Call<'_>) -> Outcome {
+/// Pushes the first argument, which must be a table, and returns its length.
+fn push_list(call: &mut Call<'_>) -> Outcome<i64> {
     if call.arguments == 0 || !matches!(call.get(1), Item::Table) {
         return Err(wrong_type(call, 1, "table"));
     }
     call.push_copy(1);
-    let len = call.table_len() as i64;
+    Ok(call.table_len() as i64)
+}
+
+fn is_interrupted(call: &mut Call<'_>) -> Outcome {
+    let is_interrupted = (call.is_interrupted)();
+    call.push_boolean(is_interrupted);
+    Ok(())
+}
+
+fn insert(call: &mut Call<'_>) -> Outcome {
+    let end = (push_list(call)? + 1) as c_int;
+    let (position, value) = match call.arguments {
+        2 => (end, 2),
+        3 => (call.number(2)? as i64 as c_int, 3),
+        _ => return Err("wrong number of arguments to 'insert'".to_owned()),
+    };
+
+    // Like `rawset`, this would get past the metatable of a read-only table.
+    if call.has_meta_flag(c"__newindex") {
+        call.control.is_tainted.store(true, Ordering::Relaxed);
+    }
+
+    for from in (position..end).rev() {
+        if from % MOVES_PER_CHECK == 0 && (call.is_interrupted)() {
+            return Err(ENDED.to_owned());
+        }
+        call.element(1, from);
+        call.set_element(from + 1);
+    }
+    call.push_copy(value);
+    call.set_element(position);
+    call.pop();
+    Ok(())
+}
+
+fn unpack(call: &mut Call<'_>) -> Outcome {
+    let len = push_list(call)?;
     call.pop();
 
     // Lua truncates both bounds to 32 bits.

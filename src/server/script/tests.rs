@@ -318,6 +318,10 @@ async fn a_script_that_runs_for_ever_is_ended() {
         "local f = coroutine.wrap(function() while true do pcall(function() while true do end end) end end) f()",
         "string.find(string.rep('a', 99), string.rep('a*', 99) .. 'b')",
         "while true do pcall(string.gsub, string.rep('a', 99), string.rep('a-', 99) .. 'b', {}) end",
+        "while true do table.insert({}, -2^31, 1) end",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "local t = {} for _ = 1, 40 do t = {t, t} end return t",
+        "local t = {} for _ = 1, 40 do t = {t, t} end return #cjson.encode(t)",
     ] {
         let busy = server.clone();
         let looping = tokio::task::spawn(async move {
@@ -335,7 +339,8 @@ async fn a_script_that_runs_for_ever_is_ended() {
         assert_eq!(client.ask(&["script", "kill"]), "+OK");
         let reported = looping.await.expect("it ends");
         assert!(reported.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{reported}");
-        assert!(reported.ends_with(", on @user_script:1.") || ends.contains("string."), "{reported}");
+        let is_in_lua = !ends.contains("string.") && !ends.contains("{}");
+        assert!(reported.ends_with(", on @user_script:1.") || !is_in_lua, "{reported}");
         assert_eq!(client.ask(&["exists", "a"]), ":0");
     }
     assert_eq!(server.scripts.running.lock().len(), 0);

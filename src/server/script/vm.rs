@@ -33,6 +33,8 @@ pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// `loadstring` needs no such check, because its argument lives in the state.
 const SOURCE_BYTES_MAX: usize = MEMORY_BYTES_MAX;
 const _: () = assert!(SOURCE_BYTES_MAX < 1 << 29);
+/// The error that unwinds a script which has to end.
+pub(super) const ENDED: &str = "the script was ended";
 /// The chunk name of `prelude.lua`.
 pub(super) const PRELUDE_NAME: &str = "=aikv";
 /// A state that holds more bytes than this after a script is discarded.
@@ -158,7 +160,7 @@ pub(super) fn raise(lua: &Lua, control: &Arc<Control>) -> mlua::Error {
     let next = control.clone();
     let hook = move |lua: &Lua, _: &Debug<'_>| -> mlua::Result<VmState> { Err(raise(lua, &next)) };
     match lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), hook) {
-        Ok(()) => mlua::Error::runtime("the script was ended"),
+        Ok(()) => mlua::Error::runtime(ENDED),
         Err(error) => error,
     }
 }

@@ -459,6 +459,9 @@ impl Saves {
         let is_due =
             self.cluster.is_none() && !config.save_points().is_empty() && self.shutdown_override.lock().is_none();
         if !(self.saves_at_end() || is_due && self.loading.is_over()) {
+            if self.backend.databases().command_log().is_some() {
+                self.backend.dataset.note_stop(&config.dump_path());
+            }
             return;
         }
 

@@ -124,10 +124,13 @@ impl ServerCertVerifier for MasterCheck {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.checks_name {
+        let is_listed = self.listed.has(end_entity, now);
+        // The only trusted certificate identifies the master whatever its names.
+        let is_pinned = is_listed && self.roots.len() == 1;
+        if self.checks_name && !is_pinned {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
         }
-        if self.listed.has(end_entity, now) {
+        if is_listed {
             return Ok(ServerCertVerified::assertion());
         }
         let end_entity = ParsedCertificate::try_from(end_entity)?;

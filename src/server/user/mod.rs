@@ -126,7 +126,7 @@ impl User {
     }
 
     /// Returns true if a client needs a password to log in as this user, or is restricted afterwards.
-    pub(super) fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         !(self.is_open() && self.is_all())
     }
 

@@ -62,8 +62,15 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
              again when it next opens the map, which fails if a unique index has duplicates"
         ));
     }
-    let InputSummary { formats, missing_entries } = read_entries(&mut *input, map, stored, &mut |_| Ok(()))
-        .map_err(|error| format!("{}: {error}; nothing was imported", file.display()))?;
+    let InputSummary { formats, missing_entries, is_empty } =
+        read_entries(&mut *input, map, stored, &mut |_| Ok(()))
+            .map_err(|error| format!("{}: {error}; nothing was imported", file.display()))?;
+    if is_empty && !allow_incomplete {
+        return Err(format!(
+            "{}: the input is empty, so its export may have failed; --allow-incomplete accepts that",
+            file.display()
+        ));
+    }
     if missing_entries > 0 && !allow_incomplete {
         return Err(format!(
             "{}: {missing_entries} of the entries that the header announces are missing, so the export was interrupted or \
@@ -95,6 +102,7 @@ struct InputSummary {
     formats: MapFormats,
     /// How many fewer entries follow the headers than they announce.
     missing_entries: u64,
+    is_empty: bool,
 }
 
 /// Calls `visit` for each entry. The map's formats are `known`, or else those of the first header.
@@ -111,8 +119,10 @@ fn read_entries(
     let mut lines = known.as_ref().map(LineFormat::new);
     let mut missing_entries = 0u64;
     let mut expected = 0u64;
+    let mut is_empty = true;
     input.rewind().map_err(error_text)?;
     json::read_objects(input, &mut |object| {
+        is_empty = false;
         let mut fields = Fields::new(object);
         let Some(Header { formats: header, entries }) = read_header(&mut fields)? else {
             expected = expected.saturating_sub(1);
@@ -125,6 +135,7 @@ fn read_entries(
     Ok(InputSummary {
         formats: known.ok_or_else(no_header)?,
         missing_entries: missing_entries.saturating_add(expected),
+        is_empty,
     })
 }
 

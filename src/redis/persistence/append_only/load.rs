@@ -344,7 +344,8 @@ impl Tail {
             TailKind::Zeroed if is_below_limit => Ok(()),
             TailKind::Truncated | TailKind::Zeroed => Err(self.error(
                 path,
-                "; set aof-load-truncated yes to discard it and load the rest, or import with --allow-incomplete",
+                "; to discard it and load the rest, give aikv an explicit `--aof-load-truncated yes`, or \
+                 `aidb import` the flag --allow-incomplete",
             )),
             TailKind::Corrupt(_) if is_below_limit => {
                 let file = path.display();

@@ -42,6 +42,7 @@ use crate::membership::node_list::NodeList;
 use crate::persistence::append_only::LogPaths;
 use crate::raft::NodeConfig;
 use crate::repository::{Choice, OpenBackup, Repository, is_repository};
+use crate::server::auth;
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::external::keys;
@@ -52,6 +53,8 @@ use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 use crate::server::storage::dataset::has_keys;
 use crate::server::storage::opening::engine_options;
 use crate::server::table::CommandTable;
+use crate::server::user::DEFAULT;
+use crate::server::user::set::with_default;
 
 /// The staging directory, relative to the data directory.
 const NEW_DIR: &str = "cluster.new";
@@ -97,7 +100,7 @@ impl Cluster {
         let Ok(Some(members)) = config.find_own() else { return Ok(()) };
         config.check_reach(&members)?;
         if !config.value(setting::CLUSTER_LOAD).is_empty() {
-            return load(config, &members, progress);
+            return load(commands, config, &members, progress);
         }
         if members.own != NodeId(1) {
             return Ok(());
@@ -110,13 +113,25 @@ impl Cluster {
 ///
 /// # Errors
 /// Fails if the data cannot be loaded, in which case no cluster is created. The message suggests a fix.
-pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) -> Result<(), ServerError> {
+pub(crate) fn load(
+    commands: &'static CommandTable,
+    config: &Config,
+    members: &NodeList,
+    progress: Progress<'_>,
+) -> Result<(), ServerError> {
     let name = config.value(setting::CLUSTER_LOAD);
     if name.is_empty() || NodeDir::within(&config.data_dir).has(NodeFile::Engine) {
         return Ok(());
     }
+    let check_and_bootstrap = |source| {
+        // A backup has its users.
+        if !matches!(source, LoadSource::Backup(..)) {
+            check_password(commands, config, Path::new(&name))?;
+        }
+        bootstrap_from(config, members, &name, source, progress)
+    };
     open(config, Path::new(&name))
-        .and_then(|source| bootstrap_from(config, members, &name, source, progress))
+        .and_then(check_and_bootstrap)
         .map_err(|why| failure!("cluster-load: {why}; the source is unchanged, and no cluster was created"))
 }
 
@@ -279,6 +294,21 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
         tracing::warn!(dir = %name, "loading the standalone server's data and ignoring the cluster node's");
     }
     if has_engine { open_engine(config, path) } else { open_memory_engine_files(config, path) }
+}
+
+/// Fails if the data at `path` comes from a server with a password, and this node has none.
+fn check_password(commands: &'static CommandTable, config: &Config, path: &Path) -> Result<(), ServerError> {
+    let mut was_protected = false;
+    for dir in path.ancestors().take(2) {
+        was_protected |=
+            DatasetRecord::read(&HostEnv, &dir.join(DATASET_FILE))?.is_some_and(|record| record.is_protected);
+    }
+
+    let users = with_default(auth::file::at_start(commands, config)?, config.requirepass.reveal());
+    if !was_protected || users[DEFAULT].is_protected() || config.confirms(Confirmation::NoPassword) {
+        return Ok(());
+    }
+    Err(failure!("the data in {} had a password: set requirepass, or pass `--confirm no-password`", path.display()))
 }
 
 /// Opens the RDB file, single-file AOF or manifest that the operator has named.

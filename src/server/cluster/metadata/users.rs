@@ -118,7 +118,9 @@ impl Cluster {
         let config = self.parts.settings.get();
         let mut own = UserSet::from([(DEFAULT.to_vec(), configured)]);
         password_history::resume(previous.clone(), &config, &mut own).apply_to_restored(&mut users);
-        password_history::resume(previous, &config, &mut users);
+        // The backup's history shows which password is newer, so this node need not stop if the two differ.
+        let history = password_history::resume(previous, &config, &mut users);
+        self.parts.users.passwords.lock().history = history;
 
         let lines = format_lines(&users);
         self.admit_rules(initial, &lines).map_err(|why| failure!("the users of the backup: {}", why.reason()))?;

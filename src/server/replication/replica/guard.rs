@@ -36,8 +36,9 @@ use crate::server::replication::Replication;
 use aidb_command::internal::{DatabasesExt, Followed, Role};
 
 const MASTER_LACKS_DATA: &str = "the master may have restored a backup or lost its data, and this replica may have \
-    later writes. To keep them, send REPLICAOF NO ONE here and make the master a replica of this server. To discard \
-    them, send REPLICAOF with that master here, or set repl-allow-data-loss for a cache";
+    later writes. To keep them, use SENTINEL FAILOVER, or without Sentinel send REPLICAOF NO ONE here and make the \
+    master a replica of this server. To discard them, send REPLICAOF with that master here, or set \
+    repl-allow-data-loss for a cache";
 
 /// The full resyncs that this replica has refused.
 #[derive(Default)]

@@ -126,3 +126,19 @@ async fn scripts_that_crash_other_servers_get_a_reply() {
         assert_eq!(client.eval("return 1"), ":1");
     }
 }
+
+#[tokio::test]
+async fn insert_agrees_with_lua() {
+    let mut client = Client::start();
+    let lua = mlua::Lua::new();
+    for args in ["'x'", "nil", "1, 'x'", "3, 'x'", "6, 'x'", "0, 'x'", "-2, 'x'", "'2', 'x'", "2.9, nil", "1, 2, 3"] {
+        let script = format!(
+            "local list, parts = {{1, 2, 3}}, {{}} \
+             local is_ok = pcall(table.insert, list, {args}) \
+             for at = -3, 7 do parts[#parts + 1] = tostring(list[at]) end \
+             return tostring(is_ok) .. table.concat(parts)"
+        );
+        let expected: String = lua.load(&script).eval().unwrap();
+        assert_eq!(client.eval(&script), format!("${} {expected}", expected.len()), "{args}");
+    }
+}

@@ -40,7 +40,10 @@ pub(super) fn check(config: &Config, own: Storage, main: Storage) -> Result<(), 
     else {
         return Ok(());
     };
-    Err(failure!("directory \"{}\" {problem}; to ignore that data, start once with `--confirm storage`", dir.display()))
+    Err(failure!(
+        "directory \"{}\" {problem}; to start without that data, pass `--confirm storage` once",
+        dir.display()
+    ))
 }
 
 /// Returns whether a standalone engine contains keys or functions. An unreadable engine is assumed to.
@@ -106,7 +109,7 @@ fn between_memory_files(config: &Config, own: Storage) -> Result<Option<&'static
         };
     if has_newer_dump {
         return Ok(Some(
-            "has an RDB file that may be newer than the append-only file: load it by moving the append-only file away",
+            "has an RDB file that may be newer than the append-only file: to load it, move the `appenddirname` directory away",
         ));
     }
 

@@ -6,8 +6,8 @@
 //! | that the data has a password | to start without one | `--confirm no-password` |
 //! | where the data comes from | a full resync that may lack some of it | `REPLICAOF` |
 //!
-//! Memory-engine servers may share a directory, so one with its own file names has its own record. A server that
-//! persists nothing has none, and a cluster node has one only if there is something to remember.
+//! Memory-engine servers may share a directory, so one with its own file names has [its own record](neighbors). A server
+//! that persists nothing has none, and a cluster node has one only if there is something to remember.
 //!
 //! **Invariant:** the record names a file before that gets a write which the previous one lacks. **Tripped by**
 //! `server_trusts_its_settings`. **Checked by** `sim/src/profile/node/audit/forgotten_settings.rs`.
@@ -15,6 +15,7 @@
 //! **Limits:** a server must be able to start on a full or read-only disk, so a failed update is only retried.
 
 mod contradictions;
+mod neighbors;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -122,7 +123,7 @@ impl Dataset {
         let stored_main = DatasetRecord::read(&HostEnv, &main_path)?;
         let main = stored_main.clone().map_or_else(|| migrate(config), Ok)?;
         let stored = if path == main_path { stored_main } else { DatasetRecord::read(&HostEnv, &path)? };
-        let record = match &stored {
+        let mut record = match &stored {
             Some(stored) => stored.clone(),
             None if path == main_path => main.clone(),
             // A restore does not know which file names the server will use.
@@ -133,7 +134,16 @@ impl Dataset {
             None => DatasetRecord::new(HostEnv.rand_u64()),
         };
 
-        let checked = contradictions::check(config, record.storage, main.storage);
+        if !config.is_in_cluster() {
+            superseded.extend(neighbors::inherit(config, &path, &mut record, stored.is_none())?);
+        }
+
+        let has_foreign_dump = match record.dump {
+            Some(known) if record.storage == Storage::Aof => ![0, known].contains(&fingerprint(&config.dump_path())?),
+            _ => false,
+        };
+        let own = if has_foreign_dump { Storage::Rdb } else { record.storage };
+        let checked = contradictions::check(config, own, main.storage);
         planted!(HostEnv, "server_trusts_its_settings" => let checked = Ok::<_, ServerError>(()));
         checked?;
         Ok(Dataset {
@@ -177,6 +187,8 @@ impl Dataset {
         self.update(|record| {
             record.storage = storage.unwrap_or(record.storage);
             record.is_protected = is_protected;
+            record.server = neighbors::describe(config);
+            record.dump = None;
         });
 
         let main_path = config.data_dir.join(DATASET_FILE);
@@ -205,6 +217,11 @@ impl Dataset {
         self.try_update(|record| record.storage = Storage::Both(fingerprint))
     }
 
+    /// Records the state of the RDB file at `dump` when a server with a log stops.
+    pub(crate) fn note_stop(&self, dump: &Path) {
+        self.update(|record| record.dump = fingerprint(dump).ok());
+    }
+
     /// Records that the append-only file is complete, and gets all further writes.
     pub(crate) fn note_logging(&self) {
         self.update(|record| record.storage = Storage::Aof);
@@ -226,9 +243,11 @@ impl Dataset {
     /// Moves the record if the server's file names have changed.
     pub(crate) fn adopt(&self, config: &Config) {
         let path = config.data_dir.join(file_name(config));
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
+        state.record.server = neighbors::describe(config);
         if state.path != path {
-            state.path = path;
+            state.superseded.retain(|superseded| *superseded != path);
+            state.superseded.push(std::mem::replace(&mut state.path, path));
             state.stored = None;
         }
     }

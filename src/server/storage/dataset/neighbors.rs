@@ -1,0 +1,87 @@
+//! Finds out what the other records in a data directory mean for a server that starts there.
+//!
+//! A record with other file names belongs to another server, unless it has this server's port. In that case a name was
+//! changed or forgotten.
+
+use std::path::{Path, PathBuf};
+
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, MemoryServer, Storage};
+
+use crate::env::{Disk, Env};
+use crate::server::config::security::Confirmation;
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+
+fn port(config: &Config) -> u16 {
+    if config.is_tls_only() { config.value(setting::TLS_PORT) } else { config.port }
+}
+
+/// Describes the server with these settings, if it uses the memory engine.
+pub(super) fn describe(config: &Config) -> Option<MemoryServer> {
+    let aof = format!("{}/{}", config.value(setting::APPENDDIRNAME), config.value(setting::APPENDFILENAME));
+    let [rdb, aof] = [&config.dbfilename, &aof].map(|name| name.escape_debug().to_string());
+    (config.engine == EngineKind::Memory).then(|| MemoryServer { port: port(config), rdb, aof })
+}
+
+/// Returns the records of memory-engine servers, except for the one at `own`.
+fn read_others(config: &Config, own: &Path) -> Result<Vec<(PathBuf, DatasetRecord)>, ServerError> {
+    let is_record = |name: &str| {
+        let suffix = name.strip_prefix(DATASET_FILE).map(|suffix| suffix.trim_start_matches('-'));
+        suffix.is_some_and(|suffix| suffix.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    };
+
+    let mut records = Vec::new();
+    // A directory that cannot be listed fails later, with a better message.
+    for entry in HostEnv.disk().list(&config.data_dir).unwrap_or_default() {
+        let path = config.data_dir.join(&entry.name);
+        if path != own && entry.name.to_str().is_some_and(is_record) {
+            let record = DatasetRecord::read(&HostEnv, &path)?.filter(|record| record.server.is_some());
+            records.extend(record.map(|record| (path, record)));
+        }
+    }
+    Ok(records)
+}
+
+/// Adds what the other records know about this server's data to its `record`, which `is_new` if there is no file at
+/// `own`. Returns the paths of the records that it replaces.
+///
+/// # Errors
+/// Fails if this server's latest writes are in a file that it would not load.
+pub(super) fn inherit(
+    config: &Config,
+    own: &Path,
+    record: &mut DatasetRecord,
+    is_new: bool,
+) -> Result<Vec<PathBuf>, ServerError> {
+    let server = describe(config);
+    let mut replaced = Vec::new();
+    for (path, other) in read_others(config, own)? {
+        let Some(before) = other.server.as_ref().filter(|before| before.port != 0 && before.port == port(config))
+        else {
+            // The files that this server finds may be the other one's.
+            record.is_protected |= other.is_protected && is_new && config.has_data();
+            continue;
+        };
+
+        let is_in_aof = match other.storage {
+            Storage::Both(_) => config.logs_writes(),
+            storage => storage == Storage::Aof,
+        };
+        let latest = |server: &MemoryServer| if is_in_aof { server.aof.clone() } else { server.rdb.clone() };
+        if server.as_ref().map(latest) == Some(latest(before)) {
+            *record = other;
+        } else if config.confirms(Confirmation::Storage) {
+            record.is_protected |= other.is_protected;
+        } else {
+            return Err(failure!(
+                "the server on port {} last wrote to {}, which these settings would not load: use --engine memory with \
+                 the previous dbfilename, appenddirname and appendfilename, or start once with `--confirm storage`",
+                before.port,
+                config.data_dir.join(latest(before)).display()
+            ));
+        }
+        replaced.push(path);
+    }
+    Ok(replaced)
+}
