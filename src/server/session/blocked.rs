@@ -98,6 +98,11 @@ impl Session {
         }
 
         match reply {
+            None if waiting.needs_sync
+                && let Err(error) = self.server.syncer.synced().await =>
+            {
+                self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
+            }
             None => waiting.empty.reply(&mut self.state.out),
             Some(Err(text)) => self.state.out.error(text),
             Some(Ok(reply)) => {

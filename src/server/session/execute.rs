@@ -391,6 +391,7 @@ impl Executor {
         self.blocked = report.waiting.take();
         if let Some(waiting) = &mut self.blocked {
             self.pending_replies.bind(waiting);
+            waiting.needs_sync = (report.stored || report.has_read_unsynced) && always;
         }
 
         self.record(server, state, Requests { list: requests, args }, &mut report, self.blocked.is_some());

@@ -39,6 +39,7 @@ use crate::server::metrics::latency::LatencyLog;
 use crate::server::metrics::stats::Stats;
 use crate::server::os::{allocator, system_memory};
 use crate::server::script::Scripts;
+use crate::server::table::request::Request;
 use aidb_command::internal::Stopped;
 use aidb_engine::internal::EngineExt;
 
@@ -305,7 +306,14 @@ impl Backend {
             run.add_receipts(&mut batch, &report, out);
         }
         match batch.commit_and_notify(run.observers.announce) {
-            Ok(commit) => report.stored = commit.position.is_some(),
+            Ok(commit) => {
+                report.stored = commit.position.is_some();
+                // A read may also have seen a write of its own run.
+                let has_reads = || !run.requests[..report.requests].iter().all(Request::may_write);
+                if report.stored && run.observers.writes.is_some() && has_reads() {
+                    run.hold_back_reads(&report);
+                }
+            }
             Err(failure) => {
                 if let Some(writes) = &mut run.observers.writes {
                     // Keep only the replies that will not be rewritten as errors. No-op writes among them still need

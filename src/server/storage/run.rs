@@ -348,6 +348,8 @@ pub(crate) struct BlockedRequest {
     pub(crate) binding: Option<LeaderBinding>,
     /// Keeps that leadership from being transferred before the client has left the key, or has its reply.
     pub(crate) pin: Option<LeadPin>,
+    /// Whether the request may have found its keys empty because of a write that was not synced yet.
+    pub(crate) needs_sync: bool,
     /// Receives the reply, or the reason why there is none.
     pub(crate) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
     /// The timeout, and the reply when it expires.
@@ -417,6 +419,7 @@ fn block(
         group: run.group,
         binding: None,
         pin: None,
+        needs_sync: false,
         reply,
         empty,
         _charge: charge,
