@@ -96,6 +96,11 @@ impl ServerModel {
         self.setting(node, "engine") != "memory" || self.setting(node, "appendonly") == "yes"
     }
 
+    /// Returns whether a node syncs its log before it replies, as it does by default.
+    pub(crate) fn syncs_always(&self, node: u8) -> bool {
+        self.has_log(node) && ["", "always"].contains(&self.setting(node, "appendfsync"))
+    }
+
     /// Returns whether a node syncs its log at least every second.
     pub(crate) fn syncs_in_time(&self, node: u8) -> bool {
         let may_skip_syncs = self.setting(node, "no-appendfsync-on-rewrite") == "yes";
@@ -195,7 +200,7 @@ impl ServerModel {
         let place = execution.place;
         self.copy(place).crash_safe.add(writes);
 
-        if self.setting(place.node, "appendfsync") == "always" {
+        if self.syncs_always(place.node) {
             self.require_durable(place, writes, execution.disk_seq);
         } else if self.syncs_in_time(place.node) {
             self.copy(place).awaiting_sync.push((now_ns(), writes.clone()));
@@ -206,7 +211,7 @@ impl ServerModel {
     fn record_read_guarantee(&mut self, execution: &Execution) {
         let Execution { command, place, depends_on, disk_seq, .. } = execution;
         let Some(spec) = spec_of(&command.args) else { return };
-        if self.setting(place.node, "appendfsync") != "always" {
+        if !self.syncs_always(place.node) {
             return;
         }
 

@@ -903,7 +903,7 @@ impl Generator {
     fn server_flags(&mut self, isolates_node: bool) -> Vec<&'static str> {
         let mut flags = Vec::new();
         flags.extend(
-            self.combination.select("appendfsync", &[None, Some("appendfsync no"), Some("appendfsync always")]),
+            self.combination.select("appendfsync", &[Some("appendfsync everysec"), Some("appendfsync no"), None]),
         );
         if self.one_in(2) {
             flags.extend(["repl-timeout 5", "repl-ping-replica-period 1"]);

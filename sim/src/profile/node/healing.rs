@@ -326,10 +326,13 @@ impl Client {
         }
     }
 
-    /// Fails until all members are healthy in their roles and forgotten nodes have exited.
-    fn check_members(&mut self) -> Result<(), String> {
-        // A node may have missed its role change, or may need the operator's confirmation to follow a restored master.
+    /// Sends each server its role again, if a fault can have made that necessary.
+    fn confirm_roles(&mut self) -> Result<(), String> {
+        // A node may have missed its role change, or may need the operator's confirmation to follow a master that lacks
+        // some of its data. In any other run, a replica must resync unattended.
         let may_lack_roles = is_exempt(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
+            || is_exempt(DISK, Nodes::All, since(0))
+            || self.shared.with(|state| state.may_have_lost_history)
             || self.shared.workload().has_flag(RESTORE_FLAG);
         if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
@@ -340,7 +343,12 @@ impl Client {
                 }
             }
         }
+        Ok(())
+    }
 
+    /// Fails until all members are healthy in their roles and forgotten nodes have exited.
+    fn check_members(&mut self) -> Result<(), String> {
+        self.confirm_roles()?;
         self.readmit_rejoined();
         self.health()?;
 
@@ -385,6 +393,9 @@ impl Client {
         if known.is_some_and(|known| are_caught_up(&known)) {
             return Ok(());
         }
+
+        // A replica may only now have noticed that its master has restarted.
+        self.confirm_roles()?;
         let formatted: Vec<String> =
             offsets.iter().map(|offset| offset.map_or("unknown".to_owned(), |offset| offset.to_string())).collect();
         Err(format!("replicas did not catch up with their master; the offsets are {}", formatted.join(", ")))

@@ -388,6 +388,7 @@ impl Client {
     }
 
     pub(super) fn reload(&mut self, node: u8, skips_save: bool) {
+        self.shared.with(|state| state.may_have_lost_history = true);
         if !skips_save {
             self.ask_node(node, "DEBUG RELOAD");
             return;

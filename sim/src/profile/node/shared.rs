@@ -93,6 +93,8 @@ pub(super) struct NodeState {
     pub(super) last_error: Option<String>,
     /// Whether the operator has given the node settings that it must refuse.
     pub(super) is_misconfigured: bool,
+    /// Whether the next start gets `--confirm storage`.
+    pub(super) confirms_storage: bool,
     /// The process's databases and, in a cluster, each group's applied data.
     pub(super) databases: Vec<Weak<Databases<SimEnv>>>,
     pub(super) applied: Vec<Rc<AppliedData>>,
@@ -128,6 +130,8 @@ pub(super) struct State {
     pub(super) is_healthy: bool,
     /// When an operator last finished changing replication roles.
     pub(super) roles_changed_ns: u64,
+    /// Whether a server may have lost writes that it had sent, or its replication history, without a disk fault.
+    pub(super) may_have_lost_history: bool,
     /// Whether a replaced directory may still lack data.
     pub(super) is_replacing: bool,
     /// Whether empty nodes are receiving the initial data of a restored or recovered cluster.

@@ -239,7 +239,10 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
 /// Runs one node process and checks its exit. Returns the restart delay in milliseconds.
 fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     let main = Program::installed().expect("this profile requires the sim-node binary").main;
-    let settings = settings(shared, node);
+    let mut settings = settings(shared, node);
+    if shared.node(node, |node_state| std::mem::take(&mut node_state.confirms_storage)) {
+        settings.push(("confirm".to_owned(), "storage".to_owned()));
+    }
     let arguments = command_line(&settings);
     env.tell(|| {
         let node_flags = command_line(&settings[COMMON_FLAGS.len()..]).join(" ");
@@ -259,7 +262,12 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     format_markers::check_disk(node, None);
     let status = status.take();
     let is_graceful = status == Some(Ok(())) && !skips_last_save(shared, node);
-    shared.with(|state| state.model.end_node(node, is_graceful));
+    let has_saved = is_graceful && !setting(shared, node, "save").is_empty();
+    shared.with(|state| {
+        let is_synced = state.model.syncs_always(node) || is_graceful && state.model.has_log(node);
+        state.may_have_lost_history |= !is_synced && !has_saved;
+        state.model.end_node(node, is_graceful);
+    });
     #[cfg(target_os = "linux")]
     shared.with(|state| state.leases.forget(node));
     if is_graceful && roll(world().seed(), "begins log", shared.starts(node)).is_multiple_of(2) {
@@ -324,6 +332,7 @@ fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32
         has_cause(exits::PUT_BACK) || has_cause(exits::ANOTHER_DIRECTORY) || has_cause(exits::SECOND_CLUSTER);
     // A failed write does not explain corruption, because the server rolls it back.
     let has_failed_sync = world().disks[usize::from(node)].borrow().has_failed_sync;
+    let has_intact_file = shared.node(node, |node_state| node_state.damaged_file.is_some());
 
     // As in production, the operator can act only on the error message.
     if has_cause(exits::LET_GO) {
@@ -333,7 +342,12 @@ fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32
     } else if wants_empty_directory && shared.node(node, |node_state| node_state.is_restored) {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
         shared.node(node, |node_state| node_state.has_served = false);
-    } else if has_failed_sync && let Some((path, offset)) = parse_aof_error(&reason) {
+    } else if reason.contains("--confirm storage") && has_changed_aof_setting(shared, node) {
+        shared.node(node, |node_state| node_state.confirms_storage = true);
+    } else if has_failed_sync
+        && !has_intact_file
+        && let Some((path, offset)) = parse_aof_error(&reason)
+    {
         // A failed sync can leave a hole in the AOF, so the operator truncates the file there.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if !may_fail(shared, node) {
@@ -343,6 +357,12 @@ fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32
     corruption::restore_intact_file(shared, node);
     shared.node(node, |node_state| node_state.last_error = Some(reason));
     RESTART_DELAY_MS
+}
+
+/// Returns whether the operator has turned the AOF on or off in the settings, which the server may not have learned.
+fn has_changed_aof_setting(shared: &Shared, node: u8) -> bool {
+    shared
+        .node(node, |node_state| node_state.changed_settings.contains_key("appendonly") && !node_state.is_misconfigured)
 }
 
 /// Returns whether the process that just exited had a valid reason to fail with an arbitrary error.
