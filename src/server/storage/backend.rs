@@ -329,8 +329,8 @@ impl Backend {
     /// Replaces a run's replies with errors after its commit fails.
     fn fail_replies(&self, failure: &CommitFailure, report: &mut RunReport, out: &mut Encoder) {
         failure.rewrite(out);
-        if let Some(waiting) = report.waiting.take() {
-            self.groups[waiting.group].leave(&waiting.waiter);
+        // The locks are released, so another client may have served the blocked request, which then gets that reply.
+        if report.waiting.take_if(|waiting| self.leave(waiting)).is_some() {
             out.error(failure.to_string());
         }
         self.write_failed(failure.error());
