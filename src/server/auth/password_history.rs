@@ -36,6 +36,8 @@ pub(crate) struct HistoryFile {
     is_needed: bool,
     /// Whether the cluster has yet to get this node's changed password.
     pub(crate) is_unshared: bool,
+    /// Whether this node has restored a cluster from a backup whose history has decided which password is newer.
+    pub(crate) has_restored_history: bool,
     /// The record that this run has last written.
     written: Option<PasswordRecord>,
 }
@@ -111,7 +113,16 @@ impl HistoryFile {
         }
         let is_unshared = config.is_in_cluster() && history.has_changed();
         (
-            HistoryFile { history, path, owner: Some(owner), keys, read_error, is_needed, is_unshared, written: None },
+            HistoryFile {
+                history,
+                path,
+                owner: Some(owner),
+                keys,
+                read_error,
+                is_needed,
+                is_unshared,
+                ..HistoryFile::default()
+            },
             users,
         )
     }
@@ -192,7 +203,8 @@ impl HistoryFile {
     /// Returns whether a cluster's `users` lack the password of a new node, whose history cannot show which is newer.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn is_contradicted_by(&self, users: &UserSet) -> bool {
-        self.written.is_none() && self.history.conflict(&users[DEFAULT], true) == Some(Conflict::Unknown)
+        let is_new = self.written.is_none() && !self.has_restored_history;
+        is_new && self.history.conflict(&users[DEFAULT], true) == Some(Conflict::Unknown)
     }
 
     /// Returns the encoded record to store with `users` in a backup or the settings file.

@@ -114,13 +114,12 @@ impl Cluster {
         }
 
         let record = split_history(&lines).0.and_then(|bytes| PasswordRecord::decode(&bytes));
+        self.parts.users.passwords.lock().has_restored_history = record.is_some();
         let previous = record.map_or(Previous::Restored, Previous::Recorded);
         let config = self.parts.settings.get();
         let mut own = UserSet::from([(DEFAULT.to_vec(), configured)]);
         password_history::resume(previous.clone(), &config, &mut own).apply_to_restored(&mut users);
-        // The backup's history shows which password is newer, so this node need not stop if the two differ.
-        let history = password_history::resume(previous, &config, &mut users);
-        self.parts.users.passwords.lock().history = history;
+        password_history::resume(previous, &config, &mut users);
 
         let lines = format_lines(&users);
         self.admit_rules(initial, &lines).map_err(|why| failure!("the users of the backup: {}", why.reason()))?;
