@@ -118,7 +118,7 @@ fn a_missing_key_and_a_wrong_one_are_reported_and_change_nothing() {
     let before = env.operations();
     for (keys, expected) in [
         (None, "no keys were given"),
-        (Some(ring(4, &[4])), "is not in the key ring"),
+        (Some(ring(4, &[4])), "is not among the given keys"),
         (Some(wrong), "is not the key this file was written with"),
     ] {
         let error = open(&env, keys).map(drop).unwrap_err();

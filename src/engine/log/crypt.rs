@@ -307,17 +307,13 @@ pub fn find_key(
         return Ok(None);
     }
     let fail = |what| Error::from(LogError::EncryptionError { file: file.to_path_buf(), key_id: scope.key_id, what });
-    let ring = keys.ok_or_else(|| {
-        fail("is needed to read it, but no keys were given: open it with a key ring that contains this key")
-    })?;
+    let ring = keys.ok_or_else(|| fail("is needed to read it, but no keys were given: supply that key"))?;
     let master = ring.master(scope.key_id).ok_or_else(|| {
-        fail("is not in the key ring: add it, and keep it for as long as any file is encrypted with it")
+        fail("is not among the given keys: add it, and keep it for as long as any file is encrypted with it")
     })?;
     let key = SegmentKey::derive(master, scope);
     if key.check != *check {
-        return Err(fail(
-            "is not the key this file was written with: the key ring has a different key with that number",
-        ));
+        return Err(fail("is not the key this file was written with: a different key was given with that number"));
     }
     Ok(Some(key))
 }
@@ -502,17 +498,14 @@ mod tests {
         let invalid = KeyRing::new(2, [(2, [3; 32])]).unwrap();
 
         for (keys, expected) in [
-            (
-                None,
-                "dir/x.log: encryption key 2 is needed to read it, but no keys were given: open it with a key ring that contains this key",
-            ),
+            (None, "dir/x.log: encryption key 2 is needed to read it, but no keys were given: supply that key"),
             (
                 Some(&without),
-                "dir/x.log: encryption key 2 is not in the key ring: add it, and keep it for as long as any file is encrypted with it",
+                "dir/x.log: encryption key 2 is not among the given keys: add it, and keep it for as long as any file is encrypted with it",
             ),
             (
                 Some(&invalid),
-                "dir/x.log: encryption key 2 is not the key this file was written with: the key ring has a different key with that number",
+                "dir/x.log: encryption key 2 is not the key this file was written with: a different key was given with that number",
             ),
         ] {
             let error = segment_key(keys, &header, file).unwrap_err();

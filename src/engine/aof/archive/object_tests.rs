@@ -263,7 +263,7 @@ fn missing_and_wrong_keys_are_distinguished_from_corruption() {
     for (keys, expected) in [
         (None, "no keys were given"),
         (Some(&wrong), "not the key this file was written with"),
-        (Some(&without), "not in the key ring"),
+        (Some(&without), "not among the given keys"),
     ] {
         let error = open_bytes(object.clone(), keys).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::Key);

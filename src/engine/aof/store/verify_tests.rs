@@ -313,8 +313,8 @@ fn all_features_work_together() {
             let aof = open(&env, &without);
             assert_eq!(aof.read(599).unwrap().bytes[..], record(599)[..]);
             let error = aof.read(first).unwrap_err().to_string();
-            assert!(error.contains("is not in the key ring"), "{error}");
-            assert!(aof.verify().unwrap_err().to_string().contains("is not in the key ring"));
+            assert!(error.contains("is not among the given keys"), "{error}");
+            assert!(aof.verify().unwrap_err().to_string().contains("is not among the given keys"));
             aof.close().unwrap();
         }
     }

@@ -157,7 +157,7 @@ fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
 
     for (keys, expected) in [
         (None, "no keys were given"),
-        (Some(key_ring(4, &[4])), "not in the key ring"),
+        (Some(key_ring(4, &[4])), "not among the given keys"),
         (Some(wrong), "is not the key this file was written with"),
     ] {
         let options = Options { encryption: keys.clone(), ..tiny() };

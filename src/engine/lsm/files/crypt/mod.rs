@@ -205,7 +205,7 @@ mod tests {
         let missing_key = KeyRing::new(1, [(1, [1; 32])]).unwrap();
         for (keys, expected) in [
             (None, "no keys were given"),
-            (Some(&missing_key), "not in the key ring"),
+            (Some(&missing_key), "not among the given keys"),
             (Some(&wrong_key), "is not the key"),
         ] {
             let error = FileKey::open(keys, FileKind::Manifest, 7, *key.header(), path).unwrap_err();
