@@ -26,6 +26,7 @@ pub use crate::command::db::replication::cluster_stream::{ClusterStream, has_clu
 pub use crate::command::db::replication::followed::Followed;
 pub use crate::command::db::replication::raft_log::{LogCursor, LogSearch, SearchStep, read_stream};
 pub use crate::command::model::failure::Stopped;
+pub use crate::command::model::number::counted;
 pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,

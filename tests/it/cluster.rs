@@ -683,7 +683,7 @@ fn an_earlier_standalone_engine_does_not_hide_a_node() {
     let (done, printed) = run(&["verify"], &empty);
     assert!(!done && printed.contains("belongs to a cluster node"), "{printed}");
     let (done, printed) = run(&["export", "saved.rdb", "--data-dir"], &loaded);
-    assert!(done && printed.contains("1 keys exported") && printed.contains("the cluster node's is in"), "{printed}");
+    assert!(done && printed.contains("1 key exported") && printed.contains("the cluster node's is in"), "{printed}");
 
     // The node's own engine is not a server's database either.
     let node = empty.join("cluster");

@@ -160,14 +160,14 @@ fn the_cli_imports_and_exports_rdb_files() {
     let dump = memory.join("dump.rdb");
     let import = ["import".as_ref(), dump.as_os_str(), "--data-dir".as_ref(), disk.as_os_str()];
     let (code, text) = aidb(&import);
-    assert!(code == Some(0) && text.contains("1 keys imported"), "{text}");
+    assert!(code == Some(0) && text.contains("1 key imported"), "{text}");
     let (code, text) = aidb(&import);
-    assert!(code == Some(1) && text.contains("has 1 keys: pass --replace"), "{text}");
+    assert!(code == Some(1) && text.contains("has 1 key: pass --replace"), "{text}");
     let server = Process::start(&disk, &[]);
     server.connect().ask("ZSCORE z a", "$3\r\n1.5\r\n");
     assert_eq!(server.terminate(), Some(0));
     let (code, text) = aidb(&["export".as_ref(), file.as_os_str(), "--data-dir".as_ref(), disk.as_os_str()]);
-    assert!(code == Some(0) && text.contains("1 keys exported"), "{text}");
+    assert!(code == Some(0) && text.contains("1 key exported"), "{text}");
     assert!(file.is_file());
 }
 
@@ -184,7 +184,7 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
     for (name, status, message) in [
         ("appendonly.bak", 1, "commands follow the snapshot"),
         ("appendonly.aof.1.base.aof", 1, "only one part"),
-        ("appendonly.aof", 0, "1 commands imported"),
+        ("appendonly.aof", 0, "1 command imported"),
     ] {
         let file = source.join(name);
         std::fs::write(&file, &log).expect("a log");
@@ -235,7 +235,7 @@ fn a_single_file_aof_replaces_keys_only_if_no_commands_follow_its_snapshot() {
     let dump = source.join("dump.rdb");
     for (log, status, message, value) in [
         (single_file_aof(&dump, &["DEL", "a"]), 1, "needs an empty --data-dir", "$3\r\nold\r\n"),
-        (std::fs::read(&dump).expect("a snapshot"), 0, "1 keys imported", "$3\r\nnew\r\n"),
+        (std::fs::read(&dump).expect("a snapshot"), 0, "1 key imported", "$3\r\nnew\r\n"),
     ] {
         std::fs::write(&file, log).expect("a log");
         let (code, said) =
@@ -298,9 +298,9 @@ fn an_import_fails_on_unsupported_data_unless_skipping_is_allowed() {
     let (code, said) = import(&["--leave-out-types", "TSDB-TYPE"]);
     assert!(code == Some(1) && said.contains("'lpush' does not fit the data"), "{said}");
     let (code, said) = import(&["--leave-out-types", "TSDB-TYPE", "--skip-failed"]);
-    assert!(code == Some(0) && said.contains("1 commands imported"), "{said}");
+    assert!(code == Some(0) && said.contains("1 command imported"), "{said}");
     assert!(
-        said.contains("1 commands of the type TSDB-TYPE") && said.contains("1 commands that failed during replay"),
+        said.contains("1 command of the type TSDB-TYPE") && said.contains("1 command that failed during replay"),
         "{said}"
     );
 }

@@ -18,7 +18,8 @@ use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
 use aidb::{DB, Options, Release, WriteBatch};
 use aidb_command::internal::{
-    DATASET_FILE, DatasetRecord, Storage, check_repair_finished, locate_log, objection_to_other_logs,
+    DATASET_FILE, DatasetRecord, Storage, check_repair_finished, counted, locate_log,
+    objection_to_other_logs,
 };
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -147,10 +148,11 @@ impl Import {
 /// Reports module data that the import skipped or had to guess.
 fn report_modules(settings: &ModuleSettings) -> Result<(), String> {
     for LeftOut { name, keys, commands } in settings.left_out() {
-        print_line(&format!("left out: {keys} keys and {commands} commands of the type {name}"))?;
+        let (keys, commands) = (counted(keys, "key"), counted(commands, "command"));
+        print_line(&format!("left out: {keys} and {commands} of the type {name}"))?;
     }
     if settings.index_commands() > 0 {
-        print_line(&format!("left out: {} commands that define search indexes", settings.index_commands()))?;
+        print_line(&format!("left out: {} for search indexes", counted(settings.index_commands(), "command")))?;
     }
 
     if settings.guessed_filters() > 0 {
@@ -219,7 +221,8 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let (store, databases) = options.open()?;
     let keys = key_count(&databases);
     if keys > 0 {
-        let refusal = format!("{} has {keys} keys: an AOF needs an empty --data-dir", data.data_dir.display());
+        let refusal =
+            format!("{} has {}: an AOF needs an empty --data-dir", data.data_dir.display(), counted(keys, "key"));
         if !options.replace || files.paths(paths) != [StdEnv.disk().absolute(&options.file)] {
             return Err(refusal);
         }
@@ -256,12 +259,12 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let failed = replayer.failed_commands();
     let left_out = settings.index_commands() + settings.left_out().map(|counts| counts.commands).sum::<u64>();
     print_line(&format!(
-        "{}: {} commands imported{torn}",
+        "{}: {} imported{torn}",
         data.data_dir.display(),
-        loaded.commands - failed - left_out
+        counted(loaded.commands - failed - left_out, "command")
     ))?;
     if failed > 0 {
-        print_line(&format!("left out: {failed} commands that failed during replay"))?;
+        print_line(&format!("left out: {} that failed during replay", counted(failed, "command")))?;
     }
     report_modules(settings)
 }
@@ -299,7 +302,8 @@ fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<
     let keys = key_count(databases);
     if keys > 0 && !replace {
         let dir = data.data_dir.display();
-        return Err(format!("{dir} has {keys} keys: pass --replace to delete them, or choose another --data-dir"));
+        let keys = counted(keys, "key");
+        return Err(format!("{dir} has {keys}: pass --replace to delete them, or choose another --data-dir"));
     }
 
     let bar = bar("{bytes}/{total_bytes} {bytes_per_sec} eta {eta}", 0);
@@ -320,7 +324,7 @@ fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<
     record_import(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
-    print_line(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
+    print_line(&format!("{}: {} imported{expired}", data.data_dir.display(), counted(loaded.keys, "key")))?;
     report_modules(databases.module_settings())
 }
 
@@ -358,7 +362,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     let saved = save(file, vec![snapshot])?;
     data.keys.warn_unencrypted(file);
     store.engine().close().map_err(|error| error.to_string())?;
-    print_line(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
+    print_line(&format!("{}: {} exported, {} bytes", file.display(), counted(saved.keys, "key"), saved.bytes))
 }
 
 /// Exports stopped cluster nodes to an RDB file. `dir` is the first node's directory.
@@ -399,7 +403,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
     let file = file.display();
     let last = last.collect::<Vec<_>>().join(" ");
-    print_line(&format!("{file}: exported {} keys from {source}, {} bytes", saved.keys, saved.bytes))?;
+    print_line(&format!("{file}: exported {} from {source}, {} bytes", counted(saved.keys, "key"), saved.bytes))?;
     print_line(&format!("last log index of each slot group: {last}"))
 }
 

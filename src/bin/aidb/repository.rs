@@ -13,7 +13,7 @@ use aidb::repository::restore::{
 };
 use aidb::repository::{ListedBackup, Repository, is_repository};
 use aidb::{Error, ErrorKind, Result};
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, PASSWORD_HISTORY_FILE, Storage, split_history};
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, PASSWORD_HISTORY_FILE, Storage, counted, split_history};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -57,7 +57,8 @@ pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
 }
 
 pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), String> {
-    print_line(&format!("removed {} backups", repository.purge(keep, None).map_err(error_text)?))
+    let removed = repository.purge(keep, None).map_err(error_text)?;
+    print_line(&format!("removed {}", counted(removed as u64, "backup")))
 }
 
 /// Creates a private directory in `TMPDIR`. If that variable is unset and `/tmp` is not writable, falls back to the
@@ -84,7 +85,7 @@ pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Re
         ErrorKind::NoSpace => format!("{error}; TMPDIR needs space for {} bytes", backup.manifest.bytes()),
         _ => error_text(error),
     })?;
-    print_line(&format!("{}; {keys} keys read: sound", backup.manifest))
+    print_line(&format!("{}; {} read: sound", backup.manifest, counted(keys, "key")))
 }
 
 /// Restores a backup into a data directory for a standalone server.
@@ -129,7 +130,7 @@ pub(crate) fn restore(
         .map_err(error_text)?;
     print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), creation_time(manifest)))?;
     if expired > 0 {
-        print_stderr(format_args!("aidb: {expired} keys have expired since the backup"));
+        print_stderr(format_args!("aidb: {} expired since the backup", counted(expired, "key")));
     }
 
     let is_passwordless_default =

@@ -42,6 +42,7 @@
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 use crate::base::key::SeqNum;
+use crate::command::model::number::counted;
 use crate::command::store::EngineSlice;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -275,7 +276,8 @@ impl BackupManifest {
 
 impl fmt::Display for BackupManifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "backup {}: {} keys, {} bytes ({} new)", self.number, self.keys, self.bytes(), self.new_bytes())?;
+        let keys = counted(self.keys, "key");
+        write!(f, "backup {}: {keys}, {} bytes ({} new)", self.number, self.bytes(), self.new_bytes())?;
         write!(f, ", origin {:016x}", self.origin)?;
         f.write_str(if self.is_encrypted { ", encrypted" } else { "" })
     }

@@ -167,7 +167,7 @@ fn backups_of_a_server_are_restored_from_a_bucket_and_purged_there() {
         ["restore", &target, data.path().to_str().unwrap(), "--number", "1", "--key-file", keys.to_str().unwrap()];
     for (words, said) in [
         (&restore[..], "restored backup 1: 2 keys"),
-        (&["backup", "purge", &target, "--keep", "1"], "removed 1 backups"),
+        (&["backup", "purge", &target, "--keep", "1"], "removed 1 backup"),
         (&["backup", "verify", &target], "2 keys read: sound"),
     ] {
         let mut command = shell.command(env!("CARGO_BIN_EXE_aidb"));

@@ -109,6 +109,11 @@ pub(in crate::command) fn timeout_ms(text: &[u8]) -> Result<u64, Failure> {
     }
 }
 
+/// Formats a count and its regular `noun` for a message, as in "1 key" and "2 keys".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,7 @@ mod verdict;
 
 use super::db::format::{LAYOUT_KEY, Layout};
 use super::db::{discard_name_index, features, recount};
+use super::model::number::counted;
 use super::store::{EngineStore, Store};
 use super::types::upkeep_of;
 use crate::base::key::SeqNum;
@@ -70,11 +71,12 @@ impl fmt::Display for Finding<'_> {
                 about(db, key, "is kept, but has gaps: rewrite it unless it is meant to be sparse")
             }
             Finding::Saved(dir) => write!(f, "the remains of the deleted keys are in {}", dir.display()),
-            Finding::Orphans(count) => write!(f, "deleted the elements of {count} keys whose names are lost"),
-            Finding::Counted(keys, false) => write!(f, "the server has {keys} keys"),
+            Finding::Orphans(count) => write!(f, "deleted the elements of {} without a name", counted(count, "key")),
+            Finding::Counted(keys, false) => write!(f, "the server has {}", counted(keys, "key")),
             Finding::Counted(keys, true) => write!(
                 f,
-                "the server has {keys} keys; its next connection to a master or replica will start a full resync"
+                "the server has {}; its next connection to a master or replica will start a full resync",
+                counted(keys, "key")
             ),
         }
     }

@@ -8,6 +8,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading, library_name};
 use crate::command::model::format::key_hash;
 use crate::command::model::module_settings::{ForeignType, ModuleSettings};
+use crate::command::model::number::counted;
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
 use crate::command::types::transfer::import_bytes_max;
@@ -427,11 +428,7 @@ impl<'d, E: Env> Loader<'d, E> {
         let part = self.part_of(key);
         let db = number as usize;
         if db >= self.count {
-            let keys = match self.keys {
-                0 => "keys".to_owned(),
-                1 => "1 key".to_owned(),
-                keys => format!("{keys} keys"),
-            };
+            let keys = if self.keys == 0 { "keys".to_owned() } else { counted(self.keys, "key") };
             return Err(PieceError::Wrong(format!(
                 "database {db} has {keys}, but a cluster supports only database 0 unless it uses --cluster-groups 1"
             )));
