@@ -277,7 +277,11 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
         assert_eq!(ask(&["GET", "a"]), expected);
     }
     back_up();
-    assert_eq!(tool(&["backup", "list", &site.target]).unwrap().lines().count(), 1, "it should keep its backup origin");
+    assert_eq!(
+        tool(&["backup", "list", &site.target]).unwrap().lines().count(),
+        2,
+        "the author of the restored backup may still be running"
+    );
 }
 
 #[test]

@@ -107,24 +107,31 @@ impl<E: Env> Repository<E> {
     }
 
     /// Selects a backup for an unattended restore after data loss, ignoring origins that never had keys. `writer` is the
-    /// name that the server puts in its backups.
+    /// name that the server puts in its backups, and `is_chosen` says whether an operator has set it.
+    ///
+    /// A server that has backups of its own ignores those of others. However, a default name changes with the address, so
+    /// an origin that began after the server's last backup may be the same server, which makes the choice ambiguous.
     ///
     /// # Errors
     /// Any storage error.
-    pub fn choose_unattended(&self, writer: &str) -> Result<Choice> {
+    pub fn choose_unattended(&self, writer: &str, is_chosen: bool) -> Result<Choice> {
         let mut backups = self.catalog()?;
-        let origins: BTreeSet<u64> =
-            manifests(&backups).filter(|backup| backup.keys > 0).map(|backup| backup.origin).collect();
-        if !origins.is_empty() {
-            backups
-                .retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
+        let with_keys = origins_of(&backups, |backup| backup.keys > 0);
+        retain_origins(&mut backups, &with_keys);
+
+        let own = origins_of(&backups, |backup| backup.settings.get(WRITER).is_some_and(|name| name == writer));
+        let last_own = manifests(&backups).filter(|backup| own.contains(&backup.origin)).last();
+        let may_have_moved = last_own.is_some_and(|last_own| {
+            let earlier = origins_of(&backups, |backup| backup.number <= last_own.number);
+            !is_chosen && manifests(&backups).any(|backup| !earlier.contains(&backup.origin))
+        });
+        if !may_have_moved {
+            retain_origins(&mut backups, &own);
         }
+
         Ok(self.newest_if_unambiguous(&backups, |newest| {
-            // Another server may have restored this one's backup, while this one went on.
-            let is_own = |backup: &BackupManifest| backup.settings.get(WRITER).is_some_and(|name| name == writer);
-            let has_own_origin = manifests(&backups).any(|backup| backup.origin == newest.origin && is_own(backup));
-            let is_overtaken = !has_own_origin && manifests(&backups).any(is_own);
-            (origins.len() > 1 && (is_overtaken || !is_single_lineage(&backups, newest))).then_some(SEVERAL_ORIGINS)
+            let is_ambiguous = may_have_moved || !is_single_lineage(&backups, newest);
+            (!with_keys.is_empty() && is_ambiguous).then_some(SEVERAL_ORIGINS)
         }))
     }
 
@@ -179,6 +186,18 @@ fn is_single_lineage(backups: &[ListedBackup], newest: &BackupManifest) -> bool 
     origin_runs.dedup();
     let origins: BTreeSet<&u64> = origin_runs.iter().collect();
     origin_runs.len() == origins.len() && origin_runs.iter().all(|origin| newest.is_related_to(*origin))
+}
+
+/// Returns the origins that have a backup for which `predicate` holds.
+fn origins_of(backups: &[ListedBackup], predicate: impl Fn(&BackupManifest) -> bool) -> BTreeSet<u64> {
+    manifests(backups).filter(|backup| predicate(backup)).map(|backup| backup.origin).collect()
+}
+
+/// Keeps the backups of `origins`, and those whose origin is unreadable. Keeps all if there are no `origins`.
+fn retain_origins(backups: &mut Vec<ListedBackup>, origins: &BTreeSet<u64>) {
+    if !origins.is_empty() {
+        backups.retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
+    }
 }
 
 fn manifests(backups: &[ListedBackup]) -> impl Iterator<Item = &BackupManifest> {

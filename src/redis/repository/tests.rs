@@ -366,8 +366,32 @@ fn restore_picks_the_newest_backup_only_if_unambiguous() {
             let manifest = BackupManifest { origin, number, keys, databases: 1, ..Default::default() };
             repository.storage.put_new(&manifest_key(number), &manifest.encode().as_slice()).unwrap();
         }
-        let choices = [repository.choose(), repository.choose_unattended("")];
+        let choices = [repository.choose(), repository.choose_unattended("", false)];
         assert_eq!(choices.map(|choice| choice.unwrap().number("").ok().flatten()), expected, "{backups:?}");
+    }
+}
+
+#[test]
+fn an_unattended_restore_prefers_the_servers_own_backups() {
+    // Each case lists its backups as `(origin, writer)`, then the choices of `a` with a default and a chosen name.
+    for (backups, expected) in [
+        (&[(7, "a"), (8, "b")][..], [None, Some(1)]),
+        (&[(7, "a"), (8, "b"), (7, "a"), (8, "b")], [Some(3), Some(3)]),
+        (&[(1 << 40, "b"), (7, "a")], [Some(2), Some(2)]),
+        (&[(7, "a"), (7, "renamed")], [Some(2), Some(2)]),
+        (&[(7, "a"), (8, "b"), (9, "a")], [Some(3), Some(3)]),
+        (&[(7, "a"), (8, "a"), (7, "a")], [None, None]),
+        (&[(7, "b"), (8, "c")], [Some(2), Some(2)]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let repository = TestServer::open(dir.path(), false, None).repository;
+        for (number, &(origin, writer)) in (1..).zip(backups) {
+            let settings = [(super::format::WRITER.to_owned(), writer.to_owned())].into();
+            let manifest = BackupManifest { origin, number, keys: 5, databases: 1, settings, ..Default::default() };
+            repository.storage.put_new(&manifest_key(number), &manifest.encode().as_slice()).unwrap();
+        }
+        let choices = [false, true].map(|is_chosen| repository.choose_unattended("a", is_chosen).unwrap());
+        assert_eq!(choices.map(|choice| choice.number("").ok().flatten()), expected, "{backups:?}");
     }
 }
 

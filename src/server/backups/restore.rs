@@ -256,7 +256,7 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
     }
 
     let advice = format!("Restore one with `aidb restore {target} {dir} --number N`, and start the server again");
-    let Some(number) = repository.choose_unattended(&config.backup_name())?.number(&advice)? else {
+    let Some(number) = config.choose_backup(&repository)?.number(&advice)? else {
         tracing::warn!(backup_target = %target, "the target has no backup to restore: starting empty");
         return Ok(None);
     };

@@ -12,20 +12,25 @@ use super::parameters::Parameter;
 use super::{Config, EngineKind, setting};
 use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
 use crate::persistence::append_only::{Files, LogPaths};
-use crate::repository::INCOMPLETE;
 use crate::repository::format::WRITER;
 use crate::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
+use crate::repository::{Choice, INCOMPLETE, Repository};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
 impl Config {
     /// Returns the name under which this server or cluster writes backups.
-    pub(crate) fn backup_name(&self) -> String {
+    fn backup_name(&self) -> String {
         match self.value(setting::BACKUP_NAME) {
             name if !name.is_empty() => name,
             _ if self.is_in_cluster() => self.value(setting::CLUSTER_NODES),
             _ => format!("{} {} {}", self.bind.join(","), self.port, HostEnv.disk().absolute(&self.data_dir).display()),
         }
+    }
+
+    /// Selects the backup that `backup-restore-if-empty` restores.
+    pub(crate) fn choose_backup(&self, repository: &Repository<HostEnv>) -> crate::Result<Choice> {
+        repository.choose_unattended(&self.backup_name(), !self.value(setting::BACKUP_NAME).is_empty())
     }
 
     /// Returns the settings to record in a backup. Cluster backups record only their name.

@@ -156,7 +156,7 @@ fn restore(
         }
         let Some((unresponsive, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
         if !std::mem::replace(&mut has_warned, true) {
-            if repository.choose_unattended(&config.backup_name()).is_ok_and(|choice| choice == Choice::Nothing) {
+            if config.choose_backup(&repository).is_ok_and(|choice| choice == Choice::Nothing) {
                 tracing::warn!(backup_target = %target, "the target has no backup to restore");
                 return Ok(());
             }
@@ -169,7 +169,7 @@ fn restore(
     }
 
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
-    let Some(number) = repository.choose_unattended(&config.backup_name())?.number(&advice)? else {
+    let Some(number) = config.choose_backup(&repository)?.number(&advice)? else {
         tracing::warn!(backup_target = %target, "the target has no backup to restore");
         return Ok(());
     };
