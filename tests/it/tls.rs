@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType, date_time_ymd};
 
-use crate::support::{InProcess, Raw, eventually, free_port, require_redis};
+use crate::support::{InProcess, Process, Raw, eventually, free_port, require_redis};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -180,6 +180,45 @@ fn a_replica_over_tls_announces_its_tls_port() {
         if response.contains("slave0") || began.elapsed() > crate::replica::TIMEOUT {
             return assert!(response.contains(&format!(",port={},", own.port())), "{response}");
         }
+    }
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn a_replica_says_which_names_its_master_has() {
+    let files = Files::new();
+    let (_master, tls) = files.serve(&[]);
+    let (replica, _) = files.serve(&[("tls-replication", "yes"), ("tls-master-name", "db1")]);
+    let mut client = replica.connect();
+    client.ask(&format!("REPLICAOF 127.0.0.1 {}", tls.port()), "+OK\r\n");
+    eventually("the link fails", || {
+        client.send("INFO replication\r\n");
+        String::from_utf8_lossy(&client.bulk().expect("text")).contains("valid for 127.0.0.1, but not for db1")
+    });
+}
+
+#[test]
+#[ignore = "needs Redis"]
+#[cfg(target_os = "linux")]
+fn a_cluster_gives_tls_clients_its_tls_port() {
+    for is_tls_only in [true, false] {
+        let files = Files::new();
+        let [node, tls, _] = crate::cluster::free_addresses()[..] else { panic!("three addresses") };
+        let [port, tls_port] = [node, tls].map(|address| address.port().to_string());
+        let [certificate, key, ca, dir] = ["server.crt", "server.key", "ca.crt", "data"].map(|name| files.text(name));
+        let port_flag = if is_tls_only { "--cluster-announce-port" } else { "--port" };
+        let flags = format!(
+            "{port_flag} {port} --cluster-nodes {node} --cluster-groups 32 --tls-port {tls_port} --tls-cert-file \
+             {certificate} --tls-key-file {key} --tls-ca-cert-file {ca}"
+        );
+        let _server = Process::spawn(dir.as_ref(), &Vec::from_iter(flags.split(' ')), tls);
+
+        let lists =
+            |command: &[&str], port: &str| files.ask(tls, Some("client"), command).lines().any(|line| line == port);
+        eventually("the node has slots", || lists(&["CLUSTER", "SLOTS"], &tls_port));
+        assert!(lists(&["EVAL", "return redis.call('cluster', 'slots')", "0"], &tls_port));
+        assert!(lists(&["CLUSTER", "SHARDS"], &tls_port));
+        assert_eq!(lists(&["CLUSTER", "SHARDS"], &port), !is_tls_only);
     }
 }
 

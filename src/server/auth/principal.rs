@@ -221,6 +221,10 @@ impl Denial {
 }
 
 impl Rights for Principal {
+    fn has_tls(&self) -> bool {
+        self.client.route().has_tls
+    }
+
     fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
         let checked = self.check(command, args);
         planted!(HostEnv, "acl_revoked_in_script" => let checked = self.check_now(command, args));

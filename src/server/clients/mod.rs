@@ -222,6 +222,13 @@ impl Client {
         Arc::new(Client::new(0, String::new(), String::new(), Mono(0), Arc::default()))
     }
 
+    /// Like [`guest`](Self::guest), on behalf of a client that uses TLS.
+    pub(super) fn tls_guest() -> Arc<Client> {
+        let guest = Client::guest();
+        guest.route.get_or_init(|| Route { has_tls: true, ..Route::default() });
+        guest
+    }
+
     fn new(id: u64, peer: String, local: String, now: Mono, shared: Arc<SharedLimits>) -> Client {
         Client {
             id,

@@ -109,7 +109,8 @@ impl Idle {
             name: self.name.clone(),
             host: Some(ip.clone()),
             ip,
-            port: config.port,
+            port: if config.is_tls_only() { 0 } else { config.port },
+            tls_port: config.value(setting::TLS_PORT),
             link_port: link_port(config),
             connected: true,
             ..Peer::default()

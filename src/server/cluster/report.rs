@@ -150,7 +150,7 @@ impl Cluster {
         }
 
         Status {
-            port: port(setting::CLUSTER_ANNOUNCE_PORT, own.port),
+            port: if config.is_tls_only() { 0 } else { port(setting::CLUSTER_ANNOUNCE_PORT, own.port) },
             tls_port: port(setting::CLUSTER_ANNOUNCE_TLS_PORT, tls_port),
             link_port: port(setting::CLUSTER_ANNOUNCE_BUS_PORT, own.link_port),
             ip: text(setting::CLUSTER_ANNOUNCE_IP, &own.ip),

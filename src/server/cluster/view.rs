@@ -141,6 +141,7 @@ pub(crate) struct Peer {
     pub(crate) hostname: String,
     /// Whether `cluster-preferred-endpoint-type` asks for host names.
     pub(crate) prefers_hostname: bool,
+    /// The plaintext client port, or 0 if there is none.
     pub(crate) port: u16,
     /// The TLS client port, or 0 if there is none.
     pub(crate) tls_port: u16,
@@ -160,9 +161,9 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Returns the port that a TLS or plaintext client should connect to.
+    /// Returns the port that a TLS or plaintext client should connect to, or else the only one.
     pub(crate) fn port_for(&self, has_tls: bool) -> u16 {
-        if has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
+        if self.port == 0 || has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
     /// Formats the redirect target as Redis does. IPv6 addresses are not bracketed, because clients split at the last
@@ -210,6 +211,7 @@ mod tests {
         assert_eq!(peer("::1").endpoint(false), "::1:7001");
         assert_eq!(peer("db1").endpoint(true), "db1:7101");
         assert_eq!(Peer { port: 7001, ..Peer::default() }.endpoint(true), ":7001");
+        assert_eq!(Peer { tls_port: 7101, ..Peer::default() }.endpoint(false), ":7101");
     }
 
     #[test]

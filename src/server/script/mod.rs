@@ -102,6 +102,8 @@ pub(crate) struct Scripts {
     pub(crate) names: Arc<CommandNames>,
     /// The client under which scripts call session commands.
     client: Arc<Client>,
+    /// The same for the scripts of TLS clients, which get the TLS ports of other nodes.
+    tls_client: Arc<Client>,
     pub(crate) bodies: Mutex<Bodies>,
     /// Signals a new version of the script cache.
     pub(crate) cache_changes: Changes,
@@ -154,6 +156,7 @@ impl Scripts {
             sessions: OnceLock::new(),
             names,
             client: Client::guest(),
+            tls_client: Client::tls_guest(),
             bodies: Mutex::new(Bodies::default()),
             cache_changes: Changes::default(),
             cache_charge: ServerCharge::default(),

@@ -504,7 +504,8 @@ impl Calls<'_, '_, '_, '_> {
         out: &mut Encoder,
     ) -> Result<(), Vec<u8>> {
         let ends = || format!("ERR {} is not available during shutdown", command.name).into_bytes();
-        let client = self.scripts.client.clone();
+        let has_tls = self.ctx.rights().is_some_and(|rights| rights.has_tls());
+        let client = if has_tls { &self.scripts.tls_client } else { &self.scripts.client }.clone();
         let db = self.ctx.db();
         let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };
         self.scripts.sessions().ok_or_else(ends)?.call(&mut call);

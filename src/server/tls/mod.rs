@@ -24,6 +24,7 @@ mod link;
 use std::io;
 use std::sync::Arc;
 
+use rustls::CertificateError;
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
@@ -187,11 +188,22 @@ impl Tls {
 
 /// Explains why a handshake failed.
 pub(crate) fn reason(error: &io::Error) -> String {
-    let text = error.to_string();
-    if text.contains("not valid for name") || text.contains("NotValidForName") {
-        return format!("{text}; reissue it with that name in its subjectAltName, or set tls-master-name");
+    if let Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented })) =
+        error.get_ref().and_then(|inner| inner.downcast_ref())
+    {
+        // The library gives each name in its debug format, such as `DnsName("db1")` or `IpAddress(::1)`.
+        let bare = presented.iter().filter_map(|name| name.split_once('(')?.1.strip_suffix(')'));
+        let names = Vec::from_iter(bare.map(|name| name.trim_matches('"')));
+        let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
+        return format!(
+            "its certificate is valid for {names}, but not for {}: add that to its subjectAltName, or set tls-master-name",
+            expected.to_str()
+        );
     }
+
+    let text = error.to_string();
     let known = [
+        ("NotValidForName", "its certificate is for another name: reissue it, or set tls-master-name"),
         ("UnsupportedCertVersion", "its certificate has version 1: reissue it with `openssl x509 -req -extfile`"),
         ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),
         (

@@ -20,4 +20,9 @@ pub trait Rights: fmt::Debug + Send + Sync {
 
     /// Returns true if the client may send this request and read every key.
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool;
+
+    /// Returns true if the client is connected to a cluster's TLS port.
+    fn has_tls(&self) -> bool {
+        false
+    }
 }
