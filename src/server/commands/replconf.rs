@@ -68,7 +68,7 @@ fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), R
     if known.is_none_or(|(id, _)| id != databases.stream().report().history.id) {
         return Err("ERR PSYNC FAILOVER replid must match my replid.".into());
     }
-    server.replication.follow(None).map(drop)
+    server.replication.follow(None)
 }
 
 fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

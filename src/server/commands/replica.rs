@@ -30,26 +30,20 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Err(text) => return state.refuse(text),
     };
 
-    let followed = match &server.cluster {
-        Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
-        None => {
-            // Tools send this command repeatedly, so repeating the connected master does not authorize a rollback.
-            let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
-            if let Some(master) = &master
-                && linked.is_none_or(|(linked, ..)| linked != *master)
-            {
-                server.replication.give_consent(master.clone());
-            }
-            server.replication.follow(master.clone())
-        }
-    };
-    match followed {
-        Ok(false) if master.is_some() => {
-            state.out.simple("OK Already connected to specified master");
-            Flow::Continue
-        }
-        followed => state.reply(followed.map(drop)),
+    if let Some(cluster) = &server.cluster {
+        return state.reply(server.replication.order(cluster, master.as_ref()));
     }
+
+    if let Some(master) = &master {
+        // Tools send this command repeatedly, so repeating the connected master does not authorize a rollback.
+        let role = server.replication.replica.role();
+        if role.is_some_and(|(linked, link, _)| linked == *master && link == LinkState::Up) {
+            state.out.simple("OK Already connected to specified master");
+            return Flow::Continue;
+        }
+        server.replication.give_consent(master.clone());
+    }
+    state.reply(server.replication.follow(master))
 }
 
 /// Parses the `REPLICAOF` arguments, or returns the error reply.

@@ -325,13 +325,13 @@ impl Replication {
         Some(if is_emptied { loading::REFUSAL } else { MASTER_DOWN })
     }
 
-    /// Starts replicating from `master`, or promotes this server if it is `None`. Returns false if nothing changed.
+    /// Starts replicating from `master`, or promotes this server if it is `None`.
     ///
     /// # Errors
     /// Returns an error reply if the change cannot be stored.
-    pub(crate) fn follow(&self, master: Option<Master>) -> Result<bool, ReplyError> {
+    pub(crate) fn follow(&self, master: Option<Master>) -> Result<(), ReplyError> {
         if self.replica.current().1 == master {
-            return Ok(false);
+            return Ok(());
         }
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
@@ -360,7 +360,7 @@ impl Replication {
         if master.is_some() {
             self.unblock_writers();
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Makes the promotion durable. Otherwise a power loss could leave two servers replicating from each other.
