@@ -34,7 +34,9 @@ pub use crate::command::repair::{
 pub use crate::persistence::append_only::load::TailPolicy;
 pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, objection_to_other_logs};
 pub use crate::persistence::append_only::snapshots::{is_superseded, snapshots_in};
-pub use crate::repository::dataset::{DATASET_FILE, DatasetRecord, MemoryServer, Role, Storage};
+pub use crate::repository::dataset::{
+    DATASET_FILE, DatasetRecord, MemoryServer, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage,
+};
 pub use crate::repository::key_rotation::{
     RESTORED_USERS_FILE, Uncovered, is_sealed, rekey_server_files, uncovered_files,
 };

@@ -93,7 +93,7 @@ fn a_default_engine_never_starts_empty_next_to_the_other_engines_data() {
 fn an_import_is_not_hidden_by_older_memory_engine_files() {
     let dir = WorkDir::new();
     dir.run(REDIS, "--appendonly no --dbfilename backup", "SET n 100;SAVE");
-    dir.run(REDIS, "--appendonly no", "SET n 0;SAVE");
+    dir.run(REDIS, "--appendonly no --confirm storage", "SET n 0;SAVE");
 
     let mut import = Command::new(env!("CARGO_BIN_EXE_aidb"));
     let output = import.args(["import", "backup", "--data-dir", "."]).current_dir(&dir.0).output().unwrap();

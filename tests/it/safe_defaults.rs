@@ -56,7 +56,7 @@ fn a_replica_keeps_its_data_when_its_master_comes_back_empty() {
         await_info(&master, "stats", "sync_full:2");
         replica.connect().ask("GET only", "$4\r\ncopy\r\n");
 
-        assert!(replica.connect().line_after(&format!("REPLICAOF 127.0.0.1 {port}")).starts_with("+OK"));
+        replica.connect().ask(&format!("REPLICAOF 127.0.0.1 {port}"), "+OK\r\n");
         await_info(&replica, "replication", "master_link_status:up");
         replica.connect().ask("DBSIZE", ":0\r\n");
     }
@@ -160,7 +160,8 @@ fn a_forgotten_file_name_hides_no_data_and_no_password() {
         server.connect().ask("AUTH word\r\nSET key 1", "+OK\r\n+OK\r\n");
         assert_eq!(server.terminate(), Some(0));
 
-        for flags in [&flags[..], &flags[..2]] {
+        // The last two have forgotten the port as well.
+        for flags in [&flags[..], &flags[..2], &flags[2..], &[]] {
             assert!(refusal(&mut command(dir.path(), flags)).contains("last wrote to"), "{name}");
         }
         assert!(refusal(command(dir.path(), &flags).args(["--confirm", "storage"])).contains("no-password"));
@@ -173,17 +174,130 @@ fn a_forgotten_file_name_hides_no_data_and_no_password() {
 }
 
 #[test]
-fn a_dump_that_appears_after_a_clean_stop_is_not_ignored() {
+fn a_dump_of_another_program_is_not_ignored() {
     let [own, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     for dir in [&own, &other] {
         let server = Process::start(dir.path(), &["--engine", "memory"]);
         server.connect().ask(&format!("SET {} 1\r\nSAVE", dir.path().display()), "+OK\r\n+OK\r\n");
         assert_eq!(server.terminate(), Some(0));
     }
-    assert_eq!(Process::start(own.path(), &["--engine", "memory"]).terminate(), Some(0));
 
-    std::fs::copy(other.path().join("dump.rdb"), own.path().join("dump.rdb")).expect("copied");
-    assert!(refusal(&mut command(own.path(), &["--engine", "memory"])).contains("RDB file that may be newer"));
+    let dump = own.path().join("dump.rdb");
+    let original = std::fs::read(&dump).expect("read");
+    for signal in ["TERM", "KILL"] {
+        let server = Process::start(own.path(), &["--engine", "memory"]);
+        server.connect().ask("SET late 1", "+OK\r\n");
+        server.signal(signal);
+        server.wait();
+
+        std::fs::copy(other.path().join("dump.rdb"), &dump).expect("copied");
+        assert!(refusal(&mut command(own.path(), &["--engine", "memory"])).contains("RDB file that may be newer"));
+        std::fs::write(&dump, &original).expect("written");
+    }
+}
+
+/// Starts a memory-engine server, sends it `requests` that each reply with `OK`, and kills it.
+fn run_in_memory(dir: &Path, flags: &[&str], requests: &[&str]) {
+    let server = Process::start(dir, &[&["--engine", "memory"], flags].concat());
+    for line in requests {
+        server.connect().ask(line, "+OK\r\n");
+        if line.contains("appendonly") {
+            eventually("the log follows the setting", || {
+                let text = info(&mut server.connect(), "persistence");
+                text.contains("aof_current_size") == line.ends_with("yes") && text.contains("aof_rewrite_in_progress:0")
+            });
+        }
+    }
+    server.kill();
+}
+
+fn refusal_in_memory(dir: &Path, flags: &[&str]) -> String {
+    refusal(command(dir, &["--engine", "memory"]).args(flags))
+}
+
+#[test]
+fn an_abandoned_log_is_not_served() {
+    const NO_LOG: &[&str] = &["--appendonly", "no"];
+    let abandon = |later: &[&str]| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let requests = [&["SAVE", "SET key 1", "CONFIG SET appendonly no", "SET key 2"], later].concat();
+        run_in_memory(dir.path(), &[], &requests);
+        dir
+    };
+
+    let dir = abandon(&[]);
+    assert!(refusal_in_memory(dir.path(), &[]).contains("was turned off"));
+    assert!(refusal_in_memory(dir.path(), NO_LOG).contains("append-only file that may be newer"));
+    run_in_memory(dir.path(), &["--confirm", "storage"], &[]);
+    Process::start(dir.path(), &["--engine", "memory"]).connect().ask("GET key", "$1\r\n1\r\n");
+
+    for (later, flags) in [("SAVE", NO_LOG), ("CONFIG SET appendonly yes", &[])] {
+        let dir = abandon(&[later]);
+        let server = Process::start(dir.path(), &[&["--engine", "memory"], flags].concat());
+        server.connect().ask("GET key", "$1\r\n2\r\n");
+    }
+
+    // A start can turn the log off too.
+    let dir = tempfile::tempdir().expect("a directory");
+    run_in_memory(dir.path(), &[], &["SET key 1"]);
+    run_in_memory(dir.path(), &["--appendonly", "no", "--confirm", "storage"], &["SET key 2"]);
+    assert!(refusal_in_memory(dir.path(), &[]).contains("was turned off"));
+}
+
+#[test]
+fn a_server_whose_files_were_deleted_does_not_start_empty() {
+    for (flags, later_flags, lost) in [
+        ("--engine=memory=--save=60 1", "", "RDB file"),
+        ("--engine=memory=--save=60 1=--appendonly=yes", "", "RDB file"),
+        ("--engine=memory=--save=60 1", "--appendonly=yes", "RDB file"),
+        ("--engine=memory", "--appendonly=no", "append-only file"),
+        ("--engine=aidb", "", "database"),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut flags = Vec::from_iter(flags.split('='));
+        let server = Process::start(dir.path(), &flags);
+        server.connect().ask("SET key 1", "+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+
+        let record = std::fs::read(dir.path().join("dataset")).expect("read");
+        std::fs::remove_dir_all(dir.path()).expect("removed");
+        std::fs::create_dir(dir.path()).expect("created");
+        std::fs::write(dir.path().join("dataset"), record).expect("written");
+
+        flags.extend(later_flags.split_terminator('='));
+        let text = refusal(&mut command(dir.path(), &flags));
+        assert!(text.contains(&format!("has lost the {lost}")) && text.contains("--confirm storage"), "{text}");
+        for flags in [[&flags[..], &["--confirm", "storage"]].concat(), flags] {
+            Process::start(dir.path(), &flags).connect().ask("DBSIZE", ":0\r\n");
+        }
+    }
+}
+
+#[test]
+fn a_log_that_a_downgrade_would_ignore_needs_its_setting() {
+    let dir = tempfile::tempdir().expect("a directory");
+    assert!(refusal_in_memory(dir.path(), &["--compatible-with", "0.5.0"]).contains("appendonly yes"));
+    run_in_memory(dir.path(), &["--compatible-with", "0.5.0", "--appendonly", "yes"], &["SET key 1"]);
+}
+
+#[test]
+fn a_record_is_distrusted_after_a_downgrade() {
+    let [dir, master_dir] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let dump = master_dir.path().join("dump.rdb");
+    run_in_memory(master_dir.path(), &["--save", ""], &["SET key 1", "SAVE"]);
+    tool(&["import", dump.to_str().expect("text"), "--data-dir", dir.path().to_str().expect("text")])
+        .expect("imported");
+
+    // Release 0.5.0 writes its ID file, and leaves the record saying that the import is unchanged.
+    let record = std::fs::read(dir.path().join("dataset")).expect("read");
+    Process::start(dir.path(), &[]).connect().ask("SET late 1", "+OK\r\n");
+    std::fs::write(dir.path().join("dataset"), record).expect("written");
+    std::fs::write(dir.path().join("dataset-id"), "00000000000000ab\n").expect("written");
+
+    let master = Process::start(master_dir.path(), &["--engine", "memory", "--save", ""]);
+    let replica = Process::start(dir.path(), &["--replicaof", "127.0.0.1", &master.address.port().to_string()]);
+    await_info(&replica, "replication", "this replica may have later writes");
+    replica.connect().ask("EXISTS key late", ":2\r\n");
 }
 
 #[test]

@@ -30,7 +30,8 @@ fn is_marked(dir: &Path) -> bool {
 fn a_command_that_needs_a_later_release_names_the_setting() {
     for engine in ["aidb", "memory"] {
         let dir = tempfile::tempdir().unwrap();
-        let server = Process::start(dir.path(), &[&AS_0_1_0[..], &["--engine", engine]].concat());
+        let server =
+            Process::start(dir.path(), &[&AS_0_1_0[..], &["--engine", engine, "--appendonly", "yes"]].concat());
         let mut client = server.connect();
         for line in ["JSON.SET document $ 1", "BF.ADD filter item"] {
             assert!(client.line_after(line).contains("compatible-with is 0.1.0"), "{line}");
@@ -43,7 +44,7 @@ fn a_command_that_needs_a_later_release_names_the_setting() {
 #[test]
 fn no_write_is_logged_that_the_previous_release_cannot_apply() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Process::start(dir.path(), &[&AS_0_1_1[..], &["--engine", "memory"]].concat());
+    let server = Process::start(dir.path(), &[&AS_0_1_1[..], &["--engine", "memory", "--appendonly", "yes"]].concat());
     let mut client = server.connect();
     client.ask("JSON.SET document $ [2]", "+OK\r\n");
     for line in [
@@ -60,7 +61,8 @@ fn no_write_is_logged_that_the_previous_release_cannot_apply() {
 #[test]
 fn json_path_escapes_are_rejected_while_compatible_with_0_2_0() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Process::start(dir.path(), &["--compatible-with", "0.2.0", "--engine", "memory"]);
+    let server =
+        Process::start(dir.path(), &["--compatible-with", "0.2.0", "--engine", "memory", "--appendonly", "yes"]);
     let mut client = server.connect();
     client.ask("JSON.SET document $ {}", "+OK\r\n");
     client.send(crate::support::request(&["JSON.SET", "document", r"$['\u00fc']", "1"]));

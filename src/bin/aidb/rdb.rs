@@ -18,7 +18,7 @@ use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
 use aidb::{DB, Options, Release, WriteBatch};
 use aidb_command::internal::{
-    DATASET_FILE, DatasetRecord, Storage, check_repair_finished, counted, locate_log,
+    DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Storage, check_repair_finished, counted, locate_log,
     objection_to_other_logs,
 };
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -55,6 +55,11 @@ fn record_import(dir: &Path) -> Result<(), String> {
     let path = dir.join(DATASET_FILE);
     let previous = DatasetRecord::read(&StdEnv, &path).map_err(|error| error.to_string())?;
     let is_protected = previous.is_some_and(|previous| previous.is_protected);
+    for name in [OLD_ID_FILE, OLD_RESTORE_FILE] {
+        // Ignore the result: if one remains, the server only distrusts the record.
+        let _ = StdEnv.disk().remove(&dir.join(name));
+    }
+
     let record = DatasetRecord::restored(StdEnv.rand_u64(), Storage::Engine, is_protected);
     record.write(&StdEnv, &path).map_err(|error| error.to_string())
 }
@@ -351,7 +356,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
 
     let (store, databases) = data.open(false, None)?;
     let record = DatasetRecord::read(&StdEnv, &data.data_dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
-    if record.is_some_and(|record| matches!(record.storage, Storage::Aof | Storage::Rdb | Storage::Both(_))) {
+    if record.is_some_and(|record| record.storage.is_memory()) {
         let dir = data.data_dir.display();
         return Err(format!(
             "{dir} was last written by the memory engine, so its RDB or AOF files have the latest data"

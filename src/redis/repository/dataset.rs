@@ -6,13 +6,14 @@
 //! ```text
 //! id 5f0c3a9b1d2e4f60        the dataset's random ID
 //! origin restored            `restored` if a restore or an import has created the data, else `new`
-//! storage aof                where the latest writes are: `unknown`, `aidb`, `cluster`, `aof`, `rdb` or `both FINGERPRINT`
+//! storage aof                where the latest writes are: `unknown`, `aidb`, `cluster`, `aof`, `rdb`, `both` or `neither`
 //! access protected           `protected` if the default user has a password or restrictions, else `open`
 //! role replica 0             `master`, `restored`, `consent HOST PORT`, `syncing ID OFFSET` or `replica CLUSTER`
 //! port 18eb                  only for the memory engine: the port of the server that uses the files
 //! rdb dump.rdb               the name of its RDB file, with escapes
 //! aof appendonlydir/a.aof    the name of its append-only file, with escapes
-//! dump 5d00c0ffee            only after a clean stop with a log: the fingerprint of the RDB file
+//! dump 5d00c0ffee            the fingerprint of its RDB file, or 0 if there is none
+//! saving yes                 only while the server replaces that file
 //! crc 1c291ca3               the CRC-32 of the lines above
 //! ```
 //!
@@ -27,6 +28,10 @@ use std::path::Path;
 
 /// The record's name in a data directory.
 pub const DATASET_FILE: &str = "dataset";
+/// The file in which releases up to 0.5.0 keep the ID of a dataset. Their disk engine creates it at every start.
+pub const OLD_ID_FILE: &str = "dataset-id";
+/// The file in which those releases keep the ID of the last restore.
+pub const OLD_RESTORE_FILE: &str = "restore-id";
 
 /// The files that hold a dataset's latest writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +46,10 @@ pub enum Storage {
     Aof,
     /// The RDB file.
     Rdb,
-    /// The append-only file, if there is one, has the same data as the RDB file with this fingerprint.
-    Both(u64),
+    /// The append-only file, if there is one, has the same data as the RDB file.
+    Both,
+    /// The server has turned off its append-only file, and has completed no RDB file since.
+    Neither,
 }
 
 /// A standalone server's part in replication.
@@ -86,8 +93,10 @@ pub struct DatasetRecord {
     pub role: Role,
     /// The server that last used the files, if they are the memory engine's.
     pub server: Option<MemoryServer>,
-    /// The fingerprint of the RDB file when a server with a log has stopped, which reveals a later replacement.
+    /// The fingerprint of that server's RDB file, or 0 if it has none. It reveals a deletion or a replacement.
     pub dump: Option<u64>,
+    /// Whether the server itself may have replaced the RDB file since it took the fingerprint.
+    pub is_saving: bool,
 }
 
 impl DatasetRecord {
@@ -101,6 +110,7 @@ impl DatasetRecord {
             role: Role::Master,
             server: None,
             dump: None,
+            is_saving: false,
         }
     }
 
@@ -142,6 +152,9 @@ impl DatasetRecord {
         if let Some(fingerprint) = self.dump {
             fields += &format!("dump {fingerprint:x}\n");
         }
+        if self.is_saving {
+            fields += "saving yes\n";
+        }
         format!("{fields}crc {:08x}\n", crc32fast::hash(fields.as_bytes())).into_bytes()
     }
 
@@ -164,6 +177,7 @@ impl DatasetRecord {
             role: Role::parse(field("role")?)?,
             server: server(),
             dump: field("dump").and_then(hex),
+            is_saving: field("saving").is_some(),
         })
     }
 }
@@ -173,6 +187,11 @@ fn hex(digits: &str) -> Option<u64> {
 }
 
 impl Storage {
+    /// Returns whether the memory engine has written the data last.
+    pub fn is_memory(self) -> bool {
+        matches!(self, Storage::Aof | Storage::Rdb | Storage::Both | Storage::Neither)
+    }
+
     fn parse(text: &str) -> Option<Storage> {
         match text {
             "unknown" => Some(Storage::Unknown),
@@ -180,7 +199,9 @@ impl Storage {
             "cluster" => Some(Storage::Cluster),
             "aof" => Some(Storage::Aof),
             "rdb" => Some(Storage::Rdb),
-            _ => hex(text.strip_prefix("both ")?).map(Storage::Both),
+            "both" => Some(Storage::Both),
+            "neither" => Some(Storage::Neither),
+            _ => None,
         }
     }
 }
@@ -193,7 +214,8 @@ impl fmt::Display for Storage {
             Storage::Cluster => f.write_str("cluster"),
             Storage::Aof => f.write_str("aof"),
             Storage::Rdb => f.write_str("rdb"),
-            Storage::Both(fingerprint) => write!(f, "both {fingerprint:x}"),
+            Storage::Both => f.write_str("both"),
+            Storage::Neither => f.write_str("neither"),
         }
     }
 }
@@ -236,13 +258,20 @@ mod tests {
 
     #[test]
     fn every_state_round_trips_and_every_flipped_bit_is_detected() {
-        let storages =
-            [Storage::Unknown, Storage::Engine, Storage::Cluster, Storage::Aof, Storage::Rdb, Storage::Both(7)];
+        use Storage::{Aof, Both, Cluster, Engine, Neither, Rdb, Unknown};
+        let storages = [Unknown, Engine, Cluster, Aof, Rdb, Both, Neither];
         let consent = Role::Consent("crc".to_owned(), 6379);
         let roles = [Role::Master, Role::Restored, consent, Role::Syncing(ReplicationId([3; 20]), 9), Role::Replica(5)];
         for (storage, role) in storages.into_iter().zip(roles.into_iter().cycle()) {
             let server = Some(MemoryServer { port: 6379, rdb: "crc 1".to_owned(), aof: "a/b".to_owned() });
-            let record = DatasetRecord { storage, role, server, dump: Some(9), ..DatasetRecord::new(1) };
+            let record = DatasetRecord {
+                storage,
+                role,
+                server,
+                dump: Some(9),
+                is_saving: storage == Rdb,
+                ..DatasetRecord::new(1)
+            };
             let bytes = record.encode();
             assert_eq!(DatasetRecord::decode(&bytes), Some(record));
             for bit in 0..bytes.len() * 8 {

@@ -14,7 +14,6 @@
 //! its final name only once it holds their data. **Tripped by** `cmdlog_begins_unnamed`. **Checked by**
 //! `a_log_that_begins_late_is_named_with_its_base`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,8 +84,6 @@ pub(crate) struct Report {
 pub(crate) struct AppendOnlyLog {
     env: HostEnv,
     paths: LogPaths,
-    /// The RDB file that a start would load if there were no log.
-    dump: PathBuf,
     dataset: Arc<Dataset>,
     databases: Arc<Databases<HostEnv>>,
     work: Mutex<Work>,
@@ -131,7 +128,7 @@ impl AppendOnlyLog {
             file_name: config.value(setting::APPENDFILENAME),
         };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        Arc::new(AppendOnlyLog { env, paths, dump: config.dump_path(), dataset, databases, work: Mutex::new(work) })
+        Arc::new(AppendOnlyLog { env, paths, dataset, databases, work: Mutex::new(work) })
     }
 
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
@@ -364,7 +361,7 @@ impl AppendOnlyLog {
         self.check_names()?;
         // A crash may leave the new log complete, and the next start must not mistake it for an outdated one.
         if enabled && Files::find(&self.env, &self.paths).is_ok_and(|files| files.is_empty()) {
-            self.dataset.note_files_agree(&self.dump)?;
+            self.dataset.note_files_agree()?;
         }
 
         let bytes = append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, has_timestamps)?;
@@ -375,6 +372,7 @@ impl AppendOnlyLog {
     }
 
     fn end(&self) -> Result<u64> {
+        self.dataset.note_log_closing();
         match self.databases.change_log(Option::take) {
             Some(log) => log.sync().map(|()| log.bytes()),
             None => Ok(0),

@@ -150,6 +150,7 @@ impl Saves {
     /// Writes the data returned by `view` to `path`, completing the snapshot started by [`begin`](Self::begin).
     fn write(&self, path: &Path, view: impl FnOnce() -> Result<(u64, View)>) -> Result<Saved> {
         let env = &HostEnv;
+        let mut has_log = None;
         let written = (|| {
             let (changes, View { mut snapshots, mut remote }) = view()?;
             for snapshot in &mut snapshots {
@@ -158,8 +159,9 @@ impl Saves {
             env.reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-            if self.backend.engine().is_none() && self.backend.databases().command_log().is_none() {
-                self.backend.dataset.note_snapshot_only()?;
+            if self.backend.engine().is_none() {
+                let has_log = *has_log.insert(self.backend.databases().command_log().is_some());
+                self.backend.dataset.note_saving(has_log)?;
             }
             let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
             let total = local_keys.chain(remote.iter().map(|part| part.summary().keys)).sum();
@@ -173,6 +175,9 @@ impl Saves {
             };
             Ok((changes, saved?))
         })();
+        if let Some(has_log) = has_log {
+            self.backend.dataset.note_saved(path, written.is_ok() && !has_log);
+        }
 
         self.set_keys(0, 0);
         let now = env.now();
@@ -459,9 +464,6 @@ impl Saves {
         let is_due =
             self.cluster.is_none() && !config.save_points().is_empty() && self.shutdown_override.lock().is_none();
         if !(self.saves_at_end() || is_due && self.loading.is_over()) {
-            if self.backend.databases().command_log().is_some() {
-                self.backend.dataset.note_stop(&config.dump_path());
-            }
             return;
         }
 
@@ -470,7 +472,7 @@ impl Saves {
         let has_current_log = self.backend.databases().command_log().is_some_and(|log| log.sync().is_ok());
         if is_saved
             && has_current_log
-            && let Err(error) = self.backend.dataset.note_files_agree(&config.dump_path())
+            && let Err(error) = self.backend.dataset.note_files_agree()
         {
             tracing::info!(%error, "cannot record that the RDB file is current");
         }

@@ -26,7 +26,7 @@ use crate::server::metrics::figures::FigureValue::Status;
 use crate::server::replication::Replication;
 use crate::server::storage::loading;
 use crate::server::table::Registered;
-use aidb_command::internal::{REPAIRS_LOG, SpecExt};
+use aidb_command::internal::{REPAIRS_LOG, Role, SpecExt};
 
 /// Minimum interval between full resyncs of a diverged replica.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(3600);
@@ -386,10 +386,14 @@ impl Replication {
         let config = self.config();
         let history = self.backend.databases().stream_history()?;
         let has_history = history.is_some();
+        // Releases up to 0.5.0 record a promotion only in the history. An RDB file never names the master.
+        let is_promoted = config.logs_writes()
+            && history.as_ref().is_some_and(|history| history.master.is_none())
+            && matches!(self.backend.dataset.role(), Role::Replica(_));
         let has_config_file = config.sources.origin.is_some();
         let stored_master = if has_config_file { None } else { history.and_then(|history| history.master) };
         let master = config.value(setting::REPLICAOF).or(stored_master);
-        if master.is_none() {
+        if master.is_none() || is_promoted {
             self.note_promotion();
         }
 

@@ -3,11 +3,12 @@
 //! One forgotten flag or an edited settings file can change the engine, the directory or the use of the append-only
 //! file. If the record does not say which files are the latest and the choice matters, the operator has to say.
 
-use aidb_command::internal::{Storage, has_server_data};
+use aidb_command::internal::{DatasetRecord, Storage, has_server_data};
 
-use super::fingerprint;
+use super::may_downgrade;
 use crate::env::Env;
 use crate::lsm::Engine;
+use crate::repository::INCOMPLETE;
 use crate::repository::restore::has_engine;
 use crate::server::config::security::Confirmation;
 use crate::server::config::{Config, EngineKind, setting};
@@ -20,21 +21,21 @@ const NODE_FILE: &str = "cluster/CURRENT";
 
 /// Checks the settings against where the latest writes are according to the server's `own` record, and to the `main`
 /// record of its directory.
-pub(super) fn check(config: &Config, own: Storage, main: Storage) -> Result<(), ServerError> {
+pub(super) fn check(config: &Config, own: &DatasetRecord, main: Storage) -> Result<(), ServerError> {
+    check_downgrade(config)?;
     if config.confirms(Confirmation::Storage) {
         return Ok(());
     }
 
     let problem = match config.engine {
         _ if config.is_in_cluster() => for_node(config, main),
-        _ if config.has_file(NODE_FILE) && matches!(own, Storage::Unknown | Storage::Cluster) => {
+        _ if config.has_file(NODE_FILE) && matches!(own.storage, Storage::Unknown | Storage::Cluster) => {
             Some("has a cluster node's data, which may be newer: start the node with its cluster settings".to_owned())
         }
-        EngineKind::Aidb => for_disk_engine(config, main),
-        EngineKind::Memory => match for_memory_engine(config, own, main) {
-            None => between_memory_files(config, own)?.map(str::to_owned),
-            problem => problem,
-        },
+        EngineKind::Aidb => for_disk_engine(config, main).or_else(|| lost_files(config, own)),
+        EngineKind::Memory => for_memory_engine(config, own.storage, main)
+            .or_else(|| lost_files(config, own))
+            .or_else(|| between_memory_files(config, own.storage).map(str::to_owned)),
     };
     let Some((dir, problem)) = problem.map(|problem| (config.data_dir.clone(), problem)).or_else(|| elsewhere(config))
     else {
@@ -44,6 +45,19 @@ pub(super) fn check(config: &Config, own: Storage, main: Storage) -> Result<(), 
         "directory \"{}\" {problem}; to start without that data, pass `--confirm storage` once",
         dir.display()
     ))
+}
+
+/// Checks that the release in `compatible-with` would load the same files with the same settings.
+fn check_downgrade(config: &Config) -> Result<(), ServerError> {
+    let logs_by_default =
+        config.engine == EngineKind::Memory && config.logs_writes() && !config.has(setting::APPENDONLY.parameter);
+    if logs_by_default && may_downgrade(config) {
+        return Err(failure!(
+            "compatible-with: that release ignores the append-only file unless appendonly is set, so a downgrade would \
+             lose writes: set `appendonly yes`, or `appendonly no` to go without the file"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns whether a standalone engine contains keys or functions. An unreadable engine is assumed to.
@@ -73,7 +87,7 @@ fn for_disk_engine(config: &Config, main: Storage) -> Option<String> {
     let is_hidden = match main {
         Storage::Engine | Storage::Cluster => false,
         Storage::Unknown => has_memory_files(config) && !has_keys(config) && !is_broken(),
-        Storage::Aof | Storage::Rdb | Storage::Both(_) => has_memory_files(config),
+        Storage::Aof | Storage::Rdb | Storage::Both | Storage::Neither => has_memory_files(config),
     };
     is_hidden.then(|| unloaded_files(config))
 }
@@ -90,31 +104,44 @@ fn for_memory_engine(config: &Config, own: Storage, main: Storage) -> Option<Str
     is_hidden.then(|| unloaded_engine(config))
 }
 
+/// Checks that the files with the latest writes still exist. A replica gets its data back from its master.
+fn lost_files(config: &Config, own: &DatasetRecord) -> Option<String> {
+    if config.value(setting::REPLICAOF).is_some() {
+        return None;
+    }
+
+    let lacks_dump = || own.dump.is_some_and(|known| known != 0) && !config.has_file(&config.dbfilename);
+    let lacks_engine = || !config.has_file(INCOMPLETE) && !has_engine(HostEnv.disk(), &config.data_dir).unwrap_or(true);
+    let lost = match (config.engine, own.storage) {
+        (EngineKind::Aidb, Storage::Engine) if lacks_engine() => "database",
+        (EngineKind::Memory, Storage::Aof) if !config.has_aof() => "append-only file",
+        (EngineKind::Memory, Storage::Rdb) if lacks_dump() => "RDB file",
+        (EngineKind::Memory, Storage::Both) if lacks_dump() && !(config.logs_writes() && config.has_aof()) => {
+            "RDB file"
+        }
+        _ => return None,
+    };
+    Some(format!("has lost the {lost} with its latest writes: put it back, or restore a backup"))
+}
+
 /// Checks the choice between the memory engine's RDB file and its append-only file.
-fn between_memory_files(config: &Config, own: Storage) -> Result<Option<&'static str>, ServerError> {
-    let has_aof = config.has_aof();
-    if !config.logs_writes() {
-        let is_hidden = has_aof && matches!(own, Storage::Aof | Storage::Unknown);
-        return Ok(is_hidden
-            .then_some("has an append-only file that may be newer than the RDB file: load it with --appendonly yes"));
-    }
+fn between_memory_files(config: &Config, own: Storage) -> Option<&'static str> {
+    const NEWER_AOF: &str =
+        "has an append-only file that may be newer than the RDB file: load it with --appendonly yes";
+    const NEWER_DUMP: &str = "has an RDB file that may be newer than the append-only file: to load it, move the `appenddirname` directory away";
+    const UNSAVED: &str = "lacks any writes since its append-only file was turned off, because no RDB file was saved \
+        afterwards: recover them from a replica or a backup";
 
-    let has_dump = has_aof && config.has_file(&config.dbfilename);
-    let has_newer_dump = has_dump
-        && match own {
-            Storage::Rdb => true,
-            Storage::Both(saved) => fingerprint(&config.dump_path())? != saved,
-            Storage::Unknown => !config.has(setting::APPENDONLY.parameter),
-            Storage::Engine | Storage::Cluster | Storage::Aof => false,
-        };
-    if has_newer_dump {
-        return Ok(Some(
-            "has an RDB file that may be newer than the append-only file: to load it, move the `appenddirname` directory away",
-        ));
+    let has_dump = || config.has_file(&config.dbfilename);
+    match (own, config.logs_writes()) {
+        (Storage::Neither, false) if config.has_aof() => Some(NEWER_AOF),
+        (Storage::Neither, _) => Some(UNSAVED),
+        _ if !config.has_aof() => None,
+        (Storage::Aof | Storage::Unknown, false) => Some(NEWER_AOF),
+        (Storage::Rdb, true) => Some(if has_dump() { NEWER_DUMP } else { UNSAVED }),
+        (Storage::Unknown, true) if has_dump() && !config.has(setting::APPENDONLY.parameter) => Some(NEWER_DUMP),
+        _ => None,
     }
-
-    let is_lost = own == Storage::Aof && !has_aof && config.value(setting::REPLICAOF).is_none();
-    Ok(is_lost.then_some("has lost the append-only file with its latest writes: put it back, or restore a backup"))
 }
 
 /// Looks for data in the default directory of the other format of settings file, if the server would start empty.

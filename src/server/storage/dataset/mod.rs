@@ -9,6 +9,9 @@
 //! Memory-engine servers may share a directory, so one with its own file names has [its own record](neighbors). A server
 //! that persists nothing has none, and a cluster node has one only if there is something to remember.
 //!
+//! Redis and releases up to 0.5.0 do not update the record. After a downgrade, it is therefore corrected from the traces
+//! that they leave: an ID file of the disk engine, or an RDB file with another fingerprint.
+//!
 //! **Invariant:** the record names a file before that gets a write which the previous one lacks. **Tripped by**
 //! `server_trusts_its_settings`. **Checked by** `sim/src/profile/node/audit/forgotten_settings.rs`.
 //!
@@ -20,7 +23,7 @@ mod neighbors;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, Role, Storage};
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
 
 use crate::base::Error;
 use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
@@ -33,10 +36,6 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, Mutex};
 
 pub(crate) use contradictions::has_keys;
-
-/// The files in which releases up to 0.5.0 kept the ID of a dataset, and that of its last restore.
-const OLD_ID_FILE: &str = "dataset-id";
-const OLD_RESTORE_FILE: &str = "restore-id";
 
 /// A server's knowledge of its data.
 pub(crate) struct Dataset {
@@ -68,8 +67,21 @@ pub(crate) fn file_name(config: &Config) -> String {
     format!("{DATASET_FILE}-{:08x}", crc32fast::hash(names.map(|name| config.get(name)).join("/").as_bytes()))
 }
 
-/// Builds the record of a directory that has none, from what an earlier release may have left there.
-fn migrate(config: &Config) -> Result<DatasetRecord, ServerError> {
+/// Returns whether the operator may downgrade to a release that ignores the record.
+fn may_downgrade(config: &Config) -> bool {
+    config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_5_0)
+}
+
+/// Returns the files of earlier releases that the directory's main record takes over from.
+fn old_files(config: &Config) -> Vec<PathBuf> {
+    // Without the marker, such a release would prefer an exported RDB file if its settings file is empty.
+    let keeps_marker = may_downgrade(config) && config.engine == EngineKind::Aidb;
+    let names = [OLD_ID_FILE, OLD_RESTORE_FILE].into_iter().chain((!keeps_marker).then_some(DISK_ENGINE_MARKER));
+    names.filter(|name| config.has_file(name)).map(|name| config.data_dir.join(name)).collect()
+}
+
+/// Returns a directory's main record, which is the `stored` one unless an earlier release has run there since.
+fn migrate(config: &Config, stored: Option<DatasetRecord>) -> Result<DatasetRecord, ServerError> {
     let read_id = |name: &str| -> Result<Option<u64>, ServerError> {
         let path = config.data_dir.join(name);
         match read_file(HostEnv.disk(), &path) {
@@ -83,9 +95,28 @@ fn migrate(config: &Config) -> Result<DatasetRecord, ServerError> {
     };
 
     let restore = read_id(OLD_RESTORE_FILE)?;
-    let id = restore.or(read_id(OLD_ID_FILE)?).unwrap_or_else(|| HostEnv.rand_u64());
-    let storage = if config.has_file(DISK_ENGINE_MARKER) { Storage::Engine } else { Storage::Unknown };
-    Ok(DatasetRecord { is_restored: restore.is_some(), storage, ..DatasetRecord::new(id) })
+    let engine_id = read_id(OLD_ID_FILE)?;
+    let id = restore.or(engine_id);
+    let (storage, is_protected) = match stored {
+        // A crash may have kept the files that the record was built from.
+        Some(stored) if id.is_none_or(|id| id == stored.id) => return Ok(stored),
+        Some(stored) if stored.storage.is_memory() && engine_id.is_some() => (Storage::Unknown, stored.is_protected),
+        Some(stored) => (stored.storage, stored.is_protected),
+        None if config.has_file(DISK_ENGINE_MARKER) => (Storage::Engine, false),
+        None => (Storage::Unknown, false),
+    };
+    let id = id.unwrap_or_else(|| HostEnv.rand_u64());
+    Ok(DatasetRecord { is_restored: restore.is_some(), storage, is_protected, ..DatasetRecord::new(id) })
+}
+
+/// Returns whether another program has replaced the RDB file that `record` describes.
+fn has_foreign_dump(config: &Config, record: &DatasetRecord) -> Result<bool, Error> {
+    match record.dump {
+        Some(known) if record.storage.is_memory() && !record.is_saving => {
+            Ok(![0, known].contains(&fingerprint(&config.dump_path())?))
+        }
+        _ => Ok(false),
+    }
 }
 
 /// Identifies the contents of an RDB file by its length, its header and its checksum. A missing file has the value 0.
@@ -115,17 +146,14 @@ impl Dataset {
     pub(crate) fn open(config: &Config) -> Result<Dataset, ServerError> {
         let main_path = config.data_dir.join(DATASET_FILE);
         let path = config.data_dir.join(file_name(config));
-        let mut superseded = Vec::new();
-        for name in [OLD_ID_FILE, OLD_RESTORE_FILE, DISK_ENGINE_MARKER] {
-            superseded.extend((path == main_path && config.has_file(name)).then(|| config.data_dir.join(name)));
-        }
+        let mut superseded = if path == main_path { old_files(config) } else { Vec::new() };
 
         let stored_main = DatasetRecord::read(&HostEnv, &main_path)?;
-        let main = stored_main.clone().map_or_else(|| migrate(config), Ok)?;
+        let main = migrate(config, stored_main.clone())?;
         let stored = if path == main_path { stored_main } else { DatasetRecord::read(&HostEnv, &path)? };
         let mut record = match &stored {
+            _ if path == main_path => main.clone(),
             Some(stored) => stored.clone(),
-            None if path == main_path => main.clone(),
             // A restore does not know which file names the server will use.
             None if main.role == Role::Restored && main.storage == Storage::Rdb => {
                 superseded.push(main_path);
@@ -138,12 +166,13 @@ impl Dataset {
             superseded.extend(neighbors::inherit(config, &path, &mut record, stored.is_none())?);
         }
 
-        let has_foreign_dump = match record.dump {
-            Some(known) if record.storage == Storage::Aof => ![0, known].contains(&fingerprint(&config.dump_path())?),
-            _ => false,
-        };
-        let own = if has_foreign_dump { Storage::Rdb } else { record.storage };
-        let checked = contradictions::check(config, own, main.storage);
+        if config.engine == EngineKind::Memory && has_foreign_dump(config, &record)? {
+            record.storage = Storage::Rdb;
+            // The file may have writes that no master has.
+            record.role = Role::Master;
+        }
+
+        let checked = contradictions::check(config, &record, main.storage);
         planted!(HostEnv, "server_trusts_its_settings" => let checked = Ok::<_, ServerError>(()));
         checked?;
         Ok(Dataset {
@@ -184,42 +213,73 @@ impl Dataset {
             EngineKind::Memory if has_log => Some(Storage::Aof),
             EngineKind::Memory => (is_confirmed || !config.save_points().is_empty()).then_some(Storage::Rdb),
         };
+        let dump = (config.engine == EngineKind::Memory).then(|| fingerprint(&config.dump_path()).ok()).flatten();
         self.update(|record| {
-            record.storage = storage.unwrap_or(record.storage);
+            record.storage = match storage {
+                Some(storage) => storage,
+                // An append-only file that was current falls behind from now on.
+                None if record.storage.is_memory() && !self.is_node => Storage::Rdb,
+                None => record.storage,
+            };
             record.is_protected = is_protected;
             record.server = neighbors::describe(config);
-            record.dump = None;
+            record.dump = dump;
+            record.is_saving = false;
         });
 
         let main_path = config.data_dir.join(DATASET_FILE);
         if is_confirmed && self.main_storage == Storage::Engine && self.state.lock().path != main_path {
             let main = DatasetRecord { storage: Storage::Rdb, is_protected, ..DatasetRecord::new(self.id) };
-            if let Err(error) = main.write(&HostEnv, &main_path) {
-                tracing::warn!(%error, "cannot record the change of engine, so the next start needs --confirm too");
+            match main.write(&HostEnv, &main_path) {
+                Ok(()) => self.state.lock().superseded.extend(old_files(config)),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot record the change of engine, so the next start needs --confirm too");
+                }
             }
         }
     }
 
-    /// Records that the RDB file is about to get writes that the append-only file lacks.
+    /// Records that the memory engine is about to replace its RDB file. Unless it `has_log`, that file gets writes which
+    /// the append-only file lacks.
     ///
     /// # Errors
     /// Any I/O error, in which case the file must not be written.
-    pub(crate) fn note_snapshot_only(&self) -> Result<(), Error> {
-        self.try_update(|record| record.storage = Storage::Rdb)
+    pub(crate) fn note_saving(&self, has_log: bool) -> Result<(), Error> {
+        self.try_update(|record| {
+            record.is_saving = true;
+            // Until the new file is complete, an abandoned log is still newer than the previous one.
+            if !has_log && record.storage != Storage::Neither {
+                record.storage = Storage::Rdb;
+            }
+        })
     }
 
-    /// Records that the append-only file, if there is one, has the same data as the RDB file at `dump`.
+    /// Records the RDB file at `dump` after an attempt to save. It `is_latest` if that has succeeded without a log.
+    pub(crate) fn note_saved(&self, dump: &Path, is_latest: bool) {
+        self.update(|record| {
+            record.dump = fingerprint(dump).ok();
+            record.is_saving = false;
+            if is_latest && record.storage == Storage::Neither {
+                record.storage = Storage::Rdb;
+            }
+        });
+    }
+
+    /// Records that the append-only file, if there is one, has the same data as the RDB file.
     ///
     /// # Errors
     /// Any I/O error.
-    pub(crate) fn note_files_agree(&self, dump: &Path) -> Result<(), Error> {
-        let fingerprint = fingerprint(dump)?;
-        self.try_update(|record| record.storage = Storage::Both(fingerprint))
+    pub(crate) fn note_files_agree(&self) -> Result<(), Error> {
+        self.try_update(|record| record.storage = Storage::Both)
     }
 
-    /// Records the state of the RDB file at `dump` when a server with a log stops.
-    pub(crate) fn note_stop(&self, dump: &Path) {
-        self.update(|record| record.dump = fingerprint(dump).ok());
+    /// Records that the append-only file gets no further writes, if it has got them so far.
+    pub(crate) fn note_log_closing(&self) {
+        self.update(|record| {
+            if record.storage == Storage::Aof {
+                record.storage = Storage::Neither;
+            }
+        });
     }
 
     /// Records that the append-only file is complete, and gets all further writes.

@@ -1,7 +1,7 @@
 //! Finds out what the other records in a data directory mean for a server that starts there.
 //!
 //! A record with other file names belongs to another server, unless it has this server's port. In that case a name was
-//! changed or forgotten.
+//! changed or forgotten. The port may have been forgotten too, so a new server must have a file name of its own.
 
 use std::path::{Path, PathBuf};
 
@@ -24,8 +24,19 @@ pub(super) fn describe(config: &Config) -> Option<MemoryServer> {
     (config.engine == EngineKind::Memory).then(|| MemoryServer { port: port(config), rdb, aof })
 }
 
+/// Returns whether these settings have a file name that is neither the default nor that of the `other` server.
+fn has_own_name(config: &Config, other: &MemoryServer) -> bool {
+    let (dir, file) = other.aof.split_once('/').unwrap_or_default();
+    let names = [(setting::DBFILENAME, &*other.rdb), (setting::APPENDDIRNAME, dir), (setting::APPENDFILENAME, file)];
+    config.engine == EngineKind::Memory
+        && names.into_iter().any(|(name, other)| {
+            let own = config.get(name.parameter);
+            own != name.parameter.default && own.escape_debug().to_string() != other
+        })
+}
+
 /// Returns the records of memory-engine servers, except for the one at `own`.
-fn read_others(config: &Config, own: &Path) -> Result<Vec<(PathBuf, DatasetRecord)>, ServerError> {
+fn read_others(config: &Config, own: &Path) -> Result<Vec<(PathBuf, MemoryServer, DatasetRecord)>, ServerError> {
     let is_record = |name: &str| {
         let suffix = name.strip_prefix(DATASET_FILE).map(|suffix| suffix.trim_start_matches('-'));
         suffix.is_some_and(|suffix| suffix.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -36,8 +47,8 @@ fn read_others(config: &Config, own: &Path) -> Result<Vec<(PathBuf, DatasetRecor
     for entry in HostEnv.disk().list(&config.data_dir).unwrap_or_default() {
         let path = config.data_dir.join(&entry.name);
         if path != own && entry.name.to_str().is_some_and(is_record) {
-            let record = DatasetRecord::read(&HostEnv, &path)?.filter(|record| record.server.is_some());
-            records.extend(record.map(|record| (path, record)));
+            let record = DatasetRecord::read(&HostEnv, &path)?;
+            records.extend(record.and_then(|record| Some((path, record.server.clone()?, record))));
         }
     }
     Ok(records)
@@ -55,31 +66,48 @@ pub(super) fn inherit(
     is_new: bool,
 ) -> Result<Vec<PathBuf>, ServerError> {
     let server = describe(config);
-    let mut replaced = Vec::new();
-    for (path, other) in read_others(config, own)? {
-        let Some(before) = other.server.as_ref().filter(|before| before.port != 0 && before.port == port(config))
-        else {
-            // The files that this server finds may be the other one's.
-            record.is_protected |= other.is_protected && is_new && config.has_data();
-            continue;
-        };
+    let is_confirmed = config.confirms(Confirmation::Storage);
+    let others = read_others(config, own)?;
+    let has_same_port = |before: &MemoryServer| before.port != 0 && before.port == port(config);
+    let is_stranger = is_new && !others.iter().any(|(_, before, _)| has_same_port(before));
 
+    let mut replaced = Vec::new();
+    for (path, before, other) in others {
         let is_in_aof = match other.storage {
-            Storage::Both(_) => config.logs_writes(),
-            storage => storage == Storage::Aof,
+            Storage::Both => config.logs_writes(),
+            storage => matches!(storage, Storage::Aof | Storage::Neither),
         };
         let latest = |server: &MemoryServer| if is_in_aof { server.aof.clone() } else { server.rdb.clone() };
-        if server.as_ref().map(latest) == Some(latest(before)) {
-            *record = other;
-        } else if config.confirms(Confirmation::Storage) {
-            record.is_protected |= other.is_protected;
-        } else {
-            return Err(failure!(
+        let refusal = || {
+            failure!(
                 "the server on port {} last wrote to {}, which these settings would not load: use --engine memory with \
                  the previous dbfilename, appenddirname and appendfilename, or start once with `--confirm storage`",
                 before.port,
-                config.data_dir.join(latest(before)).display()
-            ));
+                config.data_dir.join(latest(&before)).display()
+            )
+        };
+
+        if !has_same_port(&before) {
+            // The files that this server finds may be the other one's.
+            record.is_protected |= other.is_protected && is_new && config.has_data();
+
+            let starts_empty = is_stranger && !config.has_data() && config.value(setting::REPLICAOF).is_none();
+            let has_written = is_in_aof || other.dump != Some(0);
+            if starts_empty && has_written && !has_own_name(config, &before) && !is_confirmed {
+                return Err(refusal());
+            }
+            continue;
+        }
+
+        if server.as_ref().map(latest) == Some(latest(&before)) {
+            *record = other;
+            if server.as_ref().is_some_and(|server| server.rdb != before.rdb) {
+                record.dump = None;
+            }
+        } else if is_confirmed {
+            record.is_protected |= other.is_protected;
+        } else {
+            return Err(refusal());
         }
         replaced.push(path);
     }
