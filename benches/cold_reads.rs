@@ -132,7 +132,7 @@ fn lookups() -> Result {
 fn index_ranges() -> Result {
     let dir = tempfile::tempdir()?;
     let db = DB::open(dir.path(), options())?;
-    let rows = db.indexed(ROWS).with(BY_RANK).open()?;
+    let rows = db.migrate(ROWS).with(BY_RANK).open()?;
     for number in 0..ENTRIES {
         rows.put(&number, &value(scatter(number, ENTRIES), VALUE_BYTES))?;
     }

@@ -14,60 +14,18 @@ const CALLS_PER_ROUND: u64 = 250;
 const OPERATIONS_PER_SIDE: u64 = 400_000;
 const ROUNDS_MIN: u64 = 30;
 
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, serde::Serialize, serde::Deserialize, postcard_schema::Schema)]
 struct User {
     name: String,
     email: String,
     visits: u64,
 }
 
-/// The write check has to decode this type, unlike a `User`.
+/// Serde buffers this type's fields, so a `Json` read has to encode it again to find the ones that it drops.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 #[serde(tag = "type")]
 enum Event {
     Visit(User),
-}
-
-/// The write check deserializes only the ID.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct Account {
-    name: String,
-    email: String,
-    id: AccountId,
-}
-
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-struct AccountId(u64);
-
-/// This takes so little time to encode that the write check stands out.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct Point {
-    x: u8,
-    y: u8,
-    z: u8,
-}
-
-/// The write check has to decode this type too.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct Login {
-    name: String,
-    email: String,
-    #[serde(with = "seconds")]
-    time: Duration,
-}
-
-mod seconds {
-    use serde::{Deserialize, Deserializer, Serializer};
-    use std::time::Duration;
-
-    pub(super) fn serialize<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(time.as_secs())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        u64::deserialize(from).map(Duration::from_secs)
-    }
 }
 
 const USERS: MapDef<u64, User, Postcard> = MapDef::new("users");
@@ -142,30 +100,39 @@ fn absent_prefix(name: &str, filter: Option<PrefixFilter>) -> std::io::Result<()
     Ok(compare(&format!("{name} / get, and memtable"), CALLS_PER_ROUND, scans, gets)?)
 }
 
-/// Compares buffered puts of `value`, which has `records` records, with and without the write check. Times are per
-/// record.
-fn checked_put<C: Codec<V>, V>(name: &str, records: u64, value: &V) -> std::io::Result<()>
+/// Compares puts and gets of `value`, which has `records` records, with and without the checks. Times are per record.
+fn checks<C: Codec<V>, V>(name: &str, durability: Durability, records: u64, value: &V) -> std::io::Result<()>
 where
     Unchecked<C>: Codec<V>,
 {
-    fn put_all<V, C: Codec<V>>(map: &aidb::Map<u64, V, C>, puts: u64, value: &V) -> Result<()> {
-        for id in ids().take(puts as usize) {
+    fn put_all<V, C: Codec<V>>(map: &aidb::Map<u64, V, C>, calls: u64, value: &V) -> Result<()> {
+        for id in ids().take(calls as usize) {
             map.put(&id, value)?;
+        }
+        Ok(())
+    }
+    fn get_all<V, C: Codec<V>>(map: &aidb::Map<u64, V, C>, calls: u64) -> Result<()> {
+        for _ in 0..calls {
+            black_box(map.get(&ENTRIES)?);
         }
         Ok(())
     }
 
     let dir = tempfile::tempdir()?;
-    let db = DB::builder(&dir).memory(1 << 30).durability(Durability::Buffered).open()?;
-    let checked = db.map(MapDef::<u64, V, C>::new("values"))?;
-    let unchecked = db.map(MapDef::<u64, V, Unchecked<C>>::new("values"))?;
-    let puts = CALLS_PER_ROUND.div_ceil(records).max(10);
+    let db = DB::builder(&dir).memory(1 << 30).durability(durability).open()?;
+    let checked = db.map(MapDef::<u64, V, C>::new("checked"))?;
+    let unchecked = db.map(MapDef::<u64, V, Unchecked<C>>::new("unchecked").version(1))?;
+    let calls = CALLS_PER_ROUND.div_ceil(records).max(10);
     for _ in 0..10 {
-        put_all(&checked, puts, value)?;
+        put_all(&checked, calls, value)?;
+        put_all(&unchecked, calls, value)?;
     }
 
-    let name = format!("checked / unchecked, {} {name} x{records}", C::format_id());
-    Ok(compare(&name, puts * records, || put_all(&checked, puts, value), || put_all(&unchecked, puts, value))?)
+    let row = |call| format!("checked / unchecked {call}, {} {name} x{records}", C::format_id());
+    compare(&row("put"), calls * records, || put_all(&checked, calls, value), || put_all(&unchecked, calls, value))?;
+    checked.put(&ENTRIES, value)?;
+    unchecked.put(&ENTRIES, value)?;
+    Ok(compare(&row("get"), calls * records, || get_all(&checked, calls), || get_all(&unchecked, calls))?)
 }
 
 fn main() -> std::io::Result<()> {
@@ -228,21 +195,13 @@ fn main() -> std::io::Result<()> {
     compare("typed put / codec and raw put", CALLS_PER_ROUND, puts, || for_ids(encode_and_put))?;
     runtime.block_on(db.close())?;
 
-    for records in [1, 30, 1000] {
+    for records in [1, 14, 1000] {
         let users = vec![user.clone(); records as usize];
-        checked_put::<Json, _>("derived", records, &users)?;
-        checked_put::<Postcard, _>("derived", records, &users)?;
-        let account = Account { name: user.name.clone(), email: user.email.clone(), id: AccountId(1815) };
-        let accounts = vec![account; users.len()];
-        checked_put::<Json, _>("transparent", records, &accounts)?;
-        checked_put::<Postcard, _>("transparent", records, &accounts)?;
-        checked_put::<Postcard, _>("numbers", records, &vec![Point { x: 1, y: 2, z: 3 }; users.len()])?;
-        let login = Login { name: user.name.clone(), email: user.email.clone(), time: Duration::from_secs(1 << 30) };
-        let logins = vec![login; users.len()];
-        checked_put::<Json, _>("with", records, &logins)?;
-        checked_put::<Postcard, _>("with", records, &logins)?;
-        checked_put::<Json, _>("tagged", records, &vec![Event::Visit(user.clone()); users.len()])?;
+        checks::<Postcard, _>("plain", Durability::Buffered, records, &users)?;
+        checks::<Json, _>("plain", Durability::Buffered, records, &users)?;
+        checks::<Json, _>("tagged", Durability::Buffered, records, &vec![Event::Visit(user.clone()); users.len()])?;
     }
+    checks::<Json, _>("synced", Durability::Sync, 14, &vec![user.clone(); 14])?;
 
     absent_prefix("absent prefix", Some(PrefixFilter::fixed(8)))?;
     absent_prefix("unfiltered prefix", None)

@@ -122,7 +122,7 @@ async fn create_user<E: Env>(
         let id = tx.map(&last_id).get(&())?.unwrap_or(0) + 1;
         let user = User { id, name: new.name.clone(), email: new.email.clone() };
         tx.map(&last_id).put(&(), &id)?;
-        tx.indexed(&users).put(&id, &user).map(|()| user)
+        tx.map(&users).put(&id, &user).map(|()| user)
     });
 
     let user = created.await?;
@@ -133,8 +133,8 @@ async fn create_user<E: Env>(
 async fn delete_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>) -> Result<StatusCode, AppError> {
     let Store { db, users, .. } = store;
     db.try_transact(move |tx| {
-        tx.indexed(&users).get(&id)?.ok_or(AppError::NotFound)?;
-        tx.indexed(&users).delete(&id)?;
+        tx.map(&users).get(&id)?.ok_or(AppError::NotFound)?;
+        tx.map(&users).delete(&id)?;
         Ok(StatusCode::NO_CONTENT)
     })
     .await

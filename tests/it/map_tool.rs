@@ -175,7 +175,7 @@ fn files_are_read_as_editors_save_them() {
 fn an_import_never_leaves_a_stale_index() {
     const BY_CITY: Index<String, String> = Index::new("city", |city| Some(city.clone()));
     let shell = Shell::new();
-    let open = |dir| shell.open(dir).indexed(CITIES).with(BY_CITY).open().unwrap();
+    let open = |dir| shell.open(dir).migrate(CITIES).with(BY_CITY).open().unwrap();
     open("db").put("ada", "London").unwrap();
 
     let lines = r#"{"key":"ada","value":"Paris"} {"key":"ada","value":"Rome","expires_at":"2001-01-01T00:00:00Z"}"#;

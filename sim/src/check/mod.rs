@@ -7,7 +7,7 @@
 //! | expiry clock | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/opened.rs` | `keyspaces-apart` |
 //! | async ordering | `profile/engine/write.rs` | `async-order` |
-//! | watches | `watches.rs` | `wrong-event` |
+//! | watches | `watches.rs`, `watched_expiries.rs` | `wrong-event` |
 //! | moved directories | `profile/moved_dirs.rs`, `runtime/disk/held.rs` | `wrong-directory`, `deleted-write`, `moved-dir` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | sequences and closures | `profile/engine/mistakes.rs` | `repeated-id`, `escaped-write` |
@@ -99,6 +99,7 @@ pub(crate) mod typed_rows;
 pub mod value;
 #[cfg(target_os = "linux")]
 pub(crate) mod versions;
+mod watched_expiries;
 pub(crate) mod watches;
 pub(crate) mod witness;
 

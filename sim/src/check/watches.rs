@@ -2,11 +2,13 @@
 //!
 //! **Invariant.** A watcher receives exactly the parts of the commits after its snapshot that are in its range, whole and
 //! in order. It lags only for a reason, and a synced commit that it has received survives a power loss.
+//! It receives a deletion for each value that expires, in order with the commits, and none for a live value.
 //!
-//! **Tripped by** `watch_starts_late`, `watch_lag_unreported` and `watch_before_sync`.
+//! **Tripped by** `watch_starts_late`, `watch_lag_unreported`, `watch_before_sync` and `watch_misses_expiry`.
 
-use super::history::{Commit, Ending, Promise};
+use super::history::{Commit, Ending, History, Promise, Sight};
 use super::value::{KeyId, Stamp};
+use super::watched_expiries::WatchedExpiries;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -74,12 +76,28 @@ pub(crate) enum WatchState {
     Stopped,
 }
 
+/// A batch of events that a watcher has received.
+pub(crate) enum Delivery {
+    Commit {
+        seq: u64,
+        effects: Effects,
+    },
+    /// Events that have left the watcher's sequence number unchanged.
+    Expiry {
+        effects: Effects,
+        /// An upper bound on the expiry clock when they arrived.
+        clock_max: u64,
+    },
+}
+
 pub(crate) struct Observed {
     pub(crate) range: Range<KeyId>,
     pub(crate) snapshot_seq: u64,
     pub(crate) is_snapshot_synced: bool,
     pub(crate) has_small_buffer: bool,
-    pub(crate) batches: Vec<(u64, Effects)>,
+    /// What has been read from the snapshot.
+    pub(crate) snapshot: Vec<Sight>,
+    pub(crate) deliveries: Vec<Delivery>,
     pub(crate) state: WatchState,
 }
 
@@ -93,25 +111,41 @@ pub(crate) struct WatchHistory {
 
 impl WatchHistory {
     /// Returns the highest sequence number that a watcher was entitled to consider durable.
-    pub(crate) fn check(&self, commits: &[Commit]) -> Result<u64, String> {
+    pub(crate) fn check(&self, history: &History) -> Result<u64, String> {
         let mut durable = 0;
         for watch in &self.watches {
             let describe = |what| format!("the watcher of {:?} after {} {what:.300}", watch.range, watch.snapshot_seq);
-            durable = durable.max(self.check_watch(commits, watch).map_err(describe)?);
+            durable = durable.max(self.check_watch(history, watch).map_err(describe)?.0);
         }
         Ok(durable)
     }
 
-    /// Returns true if a running watcher has yet to receive an acknowledged commit.
-    pub(crate) fn has_backlog(&self, commits: &[Commit]) -> bool {
+    /// Describes an acknowledged commit, or an expiry up to the time `clock`, that a running watcher has yet to receive.
+    pub(crate) fn backlog(&self, history: &History, clock: u64) -> Option<String> {
         let mut running = self.watches.iter().filter(|watch| watch.state == WatchState::Reading);
-        running.any(|watch| self.missed(commits, watch, u64::MAX).is_some())
+        running.find_map(|watch| {
+            let commit = self.missed(&history.commits, watch, u64::MAX).map(|seq| format!("commit {seq}"));
+            commit.or_else(|| {
+                Some(format!("the expiry of key {}", self.check_watch(history, watch).ok()?.1.overdue(clock)?))
+            })
+        })
     }
 
-    fn check_watch(&self, commits: &[Commit], watch: &Observed) -> Result<u64, String> {
+    /// Returns the watcher's highest durable sequence number, and the expiries that are still to come.
+    fn check_watch<'a>(&self, history: &'a History, watch: &Observed) -> Result<(u64, WatchedExpiries<'a>), String> {
+        let commits = &history.commits[..];
+        let mut expiries = WatchedExpiries::new(&history.fading, watch);
         let mut last = watch.snapshot_seq;
         let mut durable = if watch.is_snapshot_synced { last } else { 0 };
-        for (seq, effects) in &watch.batches {
+        for delivery in &watch.deliveries {
+            let (seq, effects) = match delivery {
+                Delivery::Commit { seq, effects } => (seq, effects),
+                Delivery::Expiry { effects, clock_max } => {
+                    expiries.expire(effects, *clock_max)?;
+                    continue;
+                }
+            };
+
             // Without an acknowledgement, any commit with an unknown outcome could be the source.
             let known = commits.iter().filter_map(last_seq).find(|known| known == seq);
             let mut sources = Vec::from_iter(self.possible(commits));
@@ -119,6 +153,7 @@ impl WatchHistory {
             if *seq <= last || sources.is_empty() {
                 return Err(format!("received a wrong commit {seq} after {last}: {effects:?}"));
             }
+            expiries.commit(*seq, sources.iter().map(|(commit, _)| *commit), effects)?;
             last = *seq;
             if sources.iter().all(|(commit, _)| commit.promise == Promise::Power) {
                 durable = last;
@@ -133,7 +168,7 @@ impl WatchHistory {
         if watch.state == WatchState::Lagged && !watch.has_small_buffer && !self.possible(commits).any(ingests) {
             return Err("lagged for no reason".into());
         }
-        Ok(durable)
+        Ok((durable, expiries))
     }
 
     /// Returns the commits that may have taken effect.
@@ -146,7 +181,7 @@ impl WatchHistory {
         let relevant = self.possible(commits).filter(|(_, events)| !events.within(&watch.range).is_empty());
         let is_due = |seq: &u64| watch.snapshot_seq < *seq && *seq <= through;
         let mut due = relevant.filter_map(|(commit, _)| last_seq(commit)).filter(is_due);
-        due.find(|seq| watch.batches.iter().all(|(received, _)| received != seq))
+        due.find(|due| !watch.deliveries.iter().any(|it| matches!(it, Delivery::Commit { seq, .. } if seq == due)))
     }
 }
 

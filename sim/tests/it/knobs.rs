@@ -8,8 +8,6 @@ const UNDECLARED: &[&str] = &[
     // Not thresholds: workloads set these to play an older release, and to shrink the Raft log's segments.
     "cluster_version",
     "raft.segment_divisor",
-    // The workload of typed maps chooses this itself.
-    "map.sample_rows",
 ];
 
 fn read_sources(dir: &Path, sources: &mut Vec<String>) {

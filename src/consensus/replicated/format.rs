@@ -906,7 +906,10 @@ pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
         Ok(None) => Vec::new(),
         Ok(Some(value)) => [&[REPLY_VALUE], value].concat(),
         Err(error) => {
-            let code = ERROR_KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0);
+            // The wire has no room for the versions, which the message gives.
+            let is_mismatch = matches!(error.kind(), ErrorKind::VersionMismatch { .. });
+            let kind = if is_mismatch { &ErrorKind::InvalidArgument } else { error.kind() };
+            let code = ERROR_KINDS.iter().position(|known| known == kind).unwrap_or(0);
             let text = error.to_string();
             let text = &text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)];
             [&[REPLY_ERROR, code as u8], text.as_bytes()].concat()

@@ -265,7 +265,7 @@ impl<E: Env> AsyncDb<E> {
         self.run(call).await
     }
 
-    async fn like_write<T: Send + 'static>(
+    pub(super) async fn like_write<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Engine<E>) -> Result<T> + Send + 'static,
     ) -> Result<T> {

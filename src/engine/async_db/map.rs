@@ -4,7 +4,7 @@ use super::ingest::IngestProgress;
 use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::{CommitInfo, Lifetime};
+use crate::lsm::CommitInfo;
 use crate::typed::prefix_range;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
 use std::fmt;
@@ -45,11 +45,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<()> {
-        let (key, value) = (KeyWriter::of(key), self.0.blocking.context.prepare(value)?);
-        if value.has_new_shape() {
-            return Box::pin(self.row_writer(None).put(key, value, Lifetime::Forever)).await;
-        }
-        self.raw().put(key, value.bytes).await
+        self.raw().put(KeyWriter::of(key), self.0.blocking.context.encode(value)?).await
     }
 
     /// Sets `key` to `value` until `ttl` has passed. If [cancelled](super#cancellation), it may still be applied.
@@ -59,11 +55,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let (key, value) = (KeyWriter::of(key), self.0.blocking.context.prepare(value)?);
-        if value.has_new_shape() {
-            return Box::pin(self.row_writer(None).put(key, value, Lifetime::For(ttl))).await;
-        }
-        self.raw().put_with_ttl(key, value.bytes, ttl).await
+        self.raw().put_with_ttl(KeyWriter::of(key), self.0.blocking.context.encode(value)?, ttl).await
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -74,7 +66,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = self.0.blocking.context.prepare(value)?;
+        let value = self.0.blocking.context.encode(value)?;
         self.row_writer(None).put_if_absent(KeyWriter::of(key), value).await
     }
 
@@ -104,8 +96,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         let context = Arc::clone(&self.0.blocking.context);
         let rows = Arc::clone(&self.raw().source.keyspace);
         let ingest = move |progress: &IngestProgress<E>| {
-            let _write = context.begin_write();
-            let encode = |(key, value)| Ok((KeyWriter::of(&key), context.encode::<V, C, E>(&rows, &value)?));
+            let encode = |(key, value)| Ok((KeyWriter::of(&key), context.encode::<V, C>(&value)?));
             let mut entries = entries.into_iter().map(encode);
             rows.try_ingest(&mut std::iter::from_fn(|| progress.admit(entries.next())))
         };

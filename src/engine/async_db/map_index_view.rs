@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 pub(super) type SharedIndexes<E> = Arc<Deferred<Arc<IndexSet<Keyspace<E>>>, E>>;
 
-/// The reads of an [`AsyncIndexedMap`](super::AsyncIndexedMap), now or at a [snapshot](super::AsyncSnapshot::indexed).
+/// The reads of an [`AsyncIndexedMap`](super::AsyncIndexedMap), now or at a [snapshot](super::AsyncSnapshot::map).
 /// It dereferences to the reads by row key.
 pub struct AsyncIndexedView<K, V, C = Plain, E: Env = StdEnv> {
     pub(super) indexes: SharedIndexes<E>,

@@ -1,7 +1,7 @@
 //! [`AsyncIndexedMap`]: the async handle whose writes maintain indexes.
 
 use super::map_index_view::{AsyncIndexedView, SharedIndexes};
-use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncSnapshot, AsyncView};
+use super::{AsyncDb, AsyncKeyspace, AsyncMapHandle, AsyncMapView, AsyncSnapshot, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::Lifetime;
@@ -49,7 +49,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<()> {
-        let value = self.0.blocking.context.prepare(value)?;
+        let value = self.0.blocking.context.encode(value)?;
         self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::Forever).await
     }
 
@@ -60,7 +60,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let value = self.0.blocking.context.prepare(value)?;
+        let value = self.0.blocking.context.encode(value)?;
         self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::For(ttl)).await
     }
 
@@ -70,7 +70,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = self.0.blocking.context.prepare(value)?;
+        let value = self.0.blocking.context.encode(value)?;
         self.row_writer(self.maintained()).put_if_absent(KeyWriter::of(key), value).await
     }
 
@@ -118,12 +118,12 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
     }
 }
 
-impl<E: Env> AsyncSnapshot<E> {
-    /// Returns `map` and its indexes as they were when the snapshot was taken.
-    pub fn indexed<K, V, C>(&self, map: &AsyncIndexedMap<K, V, C, E>) -> AsyncIndexedView<K, V, C, E> {
-        let rows = self.keyspace(map.keyspace());
-        let rows = AsyncMapView(MapView::new(Arc::clone(&map.rows.0.context), rows));
-        AsyncIndexedView { indexes: Arc::clone(&map.indexes), rows }
+impl<K, V, C, E: Env> AsyncMapHandle<E> for AsyncIndexedMap<K, V, C, E> {
+    type View = AsyncIndexedView<K, V, C, E>;
+
+    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View {
+        let rows = AsyncMapView(MapView::new(Arc::clone(&self.rows.0.context), snapshot.keyspace(self.keyspace())));
+        AsyncIndexedView { indexes: Arc::clone(&self.indexes), rows }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finding, migrating, copying and indexing maps from async code.
+//! Migrating, indexing and dropping maps from async code.
 //!
 //! The long calls run on a worker thread after all earlier writes, and do not hold up later ones.
 
@@ -9,29 +9,11 @@ use crate::typed::{AssembleMaps, Codec, Key, MapBuilder, MapDef, MapRequest, Map
 use std::sync::Arc;
 
 impl<E: Env> AsyncDb<E> {
-    /// Opens a typed map if it exists; see [`Engine::find_map`](crate::Engine::find_map).
-    pub async fn find_map<K: Key, V: 'static, C: Codec<V>>(
-        &self,
-        definition: MapDef<'_, K, V, C>,
-    ) -> Result<Option<AsyncMap<K, V, C, E>>> {
-        let request = MapRequest::new(MapTypes::of(definition));
-        let found = self.after_writes(move |db| request.find(db)).await?;
-        Ok(found.map(|map| AsyncMap::new(self, map.typed())))
-    }
-
     /// Prepares to open a map that may be stored at another version; see [`Engine::migrate`](crate::Engine::migrate).
     pub fn migrate<K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
     ) -> MapBuilder<'static, &Self, K, V, C, false> {
-        MapBuilder::new(self, definition)
-    }
-
-    /// Prepares to open a map with secondary indexes; see [`Index`](crate::Index).
-    pub fn indexed<K: Key, V: 'static, C: Codec<V>>(
-        &self,
-        definition: MapDef<'_, K, V, C>,
-    ) -> MapBuilder<'static, &Self, K, V, C, true> {
         MapBuilder::new(self, definition)
     }
 
@@ -54,18 +36,12 @@ impl<E: Env> AsyncDb<E> {
         self.after_writes(move |db| db.map_version(&name)).await
     }
 
-    /// Moves all entries of `old` to `new`; see [`Engine::copy_map`](crate::Engine::copy_map).
+    /// Deletes a map with its rows and indexes; see [`Engine::drop_map`](crate::Engine::drop_map).
     ///
-    /// # Cancellation
-    /// A copy that has started runs to its end, or until the database is closed. The same call waits for it.
-    pub async fn copy_map<K: Key, V, C: Codec<V>, NewK: Key, NewV, NewC: Codec<NewV>>(
-        &self,
-        old: MapDef<'_, K, V, C>,
-        new: MapDef<'_, NewK, NewV, NewC>,
-        convert: impl FnMut(K, V) -> (NewK, NewV) + Send + 'static,
-    ) -> Result<bool> {
-        let (old, new) = (MapTypes::of(old), MapTypes::of(new));
-        self.after_writes(move |db| db.copy_typed::<K, V, C, NewK, NewV, NewC>(old, new, convert)).await
+    /// It is ordered and [cancelled](super#cancellation) like a write.
+    pub async fn drop_map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<bool> {
+        let request = MapRequest::new(MapTypes::of(definition));
+        self.like_write(move |db| request.drop_map(db)).await
     }
 }
 

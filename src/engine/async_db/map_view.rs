@@ -4,6 +4,7 @@ use super::{AsyncView, Scan};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::ByteRange;
+use crate::lsm::db_iter::Bounds;
 use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView, Plain, prefix_range};
 use crate::typed::{decode_entry, encode_prefixes};
 use std::fmt;
@@ -84,6 +85,12 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
     /// Returns the entry with the largest key.
     pub async fn last(&self) -> Result<Option<(K, V)>> {
         self.end(false).await
+    }
+
+    /// Counts the entries, which reads every key.
+    pub async fn len(&self) -> Result<u64> {
+        let (view, source) = (self.0.raw(), self.0.raw().source.clone());
+        view.db.run(move |_| source.reader()?.iter(Bounds::default()).without_caching().count_entries()).await
     }
 
     /// Returns true if the map has no entries.

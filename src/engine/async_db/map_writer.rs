@@ -9,7 +9,7 @@ use crate::blocking::OnCancel;
 use crate::env::Env;
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Lifetime, Transaction, TransactionOptions};
-use crate::typed::{Codec, Key, KeyWriter, MapContext, PreparedValue, RowBounds, RowWriter};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, RowBounds, RowWriter};
 use std::sync::Arc;
 
 pub(super) struct AsyncRowWriter<'a, E: Env> {
@@ -25,8 +25,8 @@ impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
 }
 
 impl<E: Env> AsyncRowWriter<'_, E> {
-    pub(super) async fn put(self, key: KeyWriter, value: PreparedValue, lifetime: Lifetime) -> Result<()> {
-        self.run(key.as_ref().len() + value.bytes.len(), move |writer| writer.put(&key, &value, lifetime)).await
+    pub(super) async fn put(self, key: KeyWriter, value: Vec<u8>, lifetime: Lifetime) -> Result<()> {
+        self.run(key.as_ref().len() + value.len(), move |writer| writer.put(&key, &value, lifetime)).await
     }
 
     pub(super) async fn delete(self, key: KeyWriter) -> Result<()> {
@@ -37,8 +37,8 @@ impl<E: Env> AsyncRowWriter<'_, E> {
         self.run(0, move |writer| writer.delete_range(&range)).await
     }
 
-    pub(super) async fn put_if_absent(self, key: KeyWriter, value: PreparedValue) -> Result<bool> {
-        self.run(key.as_ref().len() + value.bytes.len(), move |writer| writer.put_if_absent(&key, &value)).await
+    pub(super) async fn put_if_absent(self, key: KeyWriter, value: Vec<u8>) -> Result<bool> {
+        self.run(key.as_ref().len() + value.len(), move |writer| writer.put_if_absent(&key, &value)).await
     }
 
     pub(super) async fn update<K: Key, V: Send + 'static, C: Codec<V>>(

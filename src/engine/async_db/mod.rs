@@ -59,7 +59,7 @@ pub use map_indexed::AsyncIndexedMap;
 pub use map_view::AsyncMapView;
 pub use scan::Scan;
 pub use sequence::AsyncSequence;
-pub use snapshot::AsyncSnapshot;
+pub use snapshot::{AsyncMapHandle, AsyncSnapshot};
 pub use view::AsyncView;
 pub use watcher::AsyncWatcher;
 

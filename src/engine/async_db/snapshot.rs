@@ -12,10 +12,42 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct AsyncSnapshot<E: Env = StdEnv>(pub(super) Arc<Deferred<Snapshot<E>, E>>);
 
+/// An [`AsyncMap`] or an [`AsyncIndexedMap`](super::AsyncIndexedMap), so that a snapshot takes both.
+pub trait AsyncMapHandle<E: Env> {
+    /// The reads of the map.
+    type View;
+
+    #[doc(hidden)]
+    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View;
+}
+
+impl<K, V, C, E: Env> AsyncMapHandle<E> for AsyncMap<K, V, C, E> {
+    type View = AsyncMapView<K, V, C, E>;
+
+    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View {
+        AsyncMapView::new(self.as_ref(), snapshot.keyspace(self.raw()))
+    }
+}
+
+// These stand in for the coercions that a generic argument does not get.
+macro_rules! pointers_to_handles {
+    ($($pointer:ty),*) => {$(
+        impl<M: AsyncMapHandle<E>, E: Env> AsyncMapHandle<E> for $pointer {
+            type View = M::View;
+
+            fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> M::View {
+                M::view_at(self, snapshot)
+            }
+        }
+    )*};
+}
+
+pointers_to_handles!(&M, Arc<M>);
+
 impl<E: Env> AsyncSnapshot<E> {
-    /// Returns `map` as it was when the snapshot was taken.
-    pub fn map<K, V, C>(&self, map: &AsyncMap<K, V, C, E>) -> AsyncMapView<K, V, C, E> {
-        AsyncMapView::new(map.as_ref(), self.keyspace(map.raw()))
+    /// Returns `map` and any indexes as they were when the snapshot was taken.
+    pub fn map<M: AsyncMapHandle<E>>(&self, map: &M) -> M::View {
+        map.view_at(self)
     }
 
     /// Returns `keyspace` as it was when the snapshot was taken.

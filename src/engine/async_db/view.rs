@@ -28,7 +28,7 @@ pub(super) struct ReadSource<E: Env> {
 
 impl<E: Env> ReadSource<E> {
     #[inline]
-    fn reader(&self) -> Result<TreeReader<'_, E>> {
+    pub(super) fn reader(&self) -> Result<TreeReader<'_, E>> {
         self.keyspace.reader_at(self.snapshot())
     }
 

@@ -12,6 +12,7 @@ use futures_core::Stream;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// A [`Stream`] of committed changes, in commit order. It is `Send + 'static`, and holds no thread.
@@ -35,7 +36,7 @@ impl<K, V> AsyncWatcher<K, V> {
         self.subscription.ends_batch()
     }
 
-    /// Returns the [sequence number](crate::CommitInfo::seq) of the last event's commit, or at first of the snapshot.
+    /// Returns the [sequence number](crate::CommitInfo::seq) of the last commit yielded, or at first of the snapshot.
     pub fn seq(&self) -> SeqNum {
         self.subscription.seq()
     }
@@ -55,8 +56,10 @@ impl<K, V> Stream for AsyncWatcher<K, V> {
             return poll_again(context);
         }
         let delivery = ready!(subscription.poll(Some(context.waker())));
-        if let Delivery::Operation(operation) = &delivery {
-            budget.spend(operation.key.len() + operation.value.len());
+        match &delivery {
+            Delivery::Operation(operation) => budget.spend(operation.key.len() + operation.value.len()),
+            Delivery::Expired(key) => budget.spend(key.len()),
+            _ => {}
         }
         Poll::Ready(decoder.decode(delivery))
     }
@@ -93,10 +96,19 @@ impl<E: Env> AsyncKeyspace<E> {
 
     async fn subscribe(&self, bounds: Bounds) -> Result<(AsyncSnapshot<E>, Subscription)> {
         let keyspace = self.as_ref().clone();
+        let watched = bounds.clone();
         let job =
-            self.db.engine.write(0, OnCancel::Skip, move |_| keyspace.subscribe(bounds), |_, new| new.make_durable());
-        let (snapshot, subscription) = job.await?;
-        Ok((AsyncSnapshot(self.db.share(snapshot)), subscription))
+            self.db.engine.write(0, OnCancel::Skip, move |_| keyspace.subscribe(watched), |_, new| new.make_durable());
+        let (snapshot, mut subscription) = job.await?;
+        let snapshot = self.db.share(snapshot);
+
+        // The scan can be long, so it stays out of the write queue.
+        if snapshot.may_expire() {
+            let snapshot = Arc::clone(&snapshot);
+            let scan = move |_: &_| snapshot.announce_expiries(bounds, &mut subscription).map(|()| subscription);
+            subscription = self.db.run(scan).await?;
+        }
+        Ok((AsyncSnapshot(snapshot), subscription))
     }
 }
 

@@ -4,7 +4,6 @@
 //! for people, and includes the file and, for corruption, the byte offset. Errors are immutable and reference counted,
 //! because one may be delivered to a whole commit group or to everyone waiting for a background thread.
 
-use super::map_mismatch::MapMismatch;
 use super::template::Template;
 use std::fmt;
 use std::io;
@@ -68,8 +67,15 @@ pub enum ErrorKind {
     Unknown,
     /// A key or value in a typed map does not decode as the map's type. The stored bytes are intact.
     Decode,
-    /// Two rows would have the same key in a unique [index](Error::index), or in a copied map. Nothing was changed.
+    /// Two rows would have the same key in a unique [index](Error::index), or in a migrated map. Nothing was changed.
     Duplicate,
+    /// A typed map has another [version](crate::MapDef::version), and no steps lead from it to the declared one.
+    VersionMismatch {
+        /// The version of the stored rows. If it is the higher one, a newer release has upgraded the map.
+        stored: u32,
+        /// The version in the map's definition.
+        declared: u32,
+    },
 }
 
 /// An error from this crate. Use [`Error::kind`] to tell what went wrong.
@@ -88,21 +94,11 @@ struct Inner {
     has_hint: bool,
     /// The encoded key of the map entry that this is about, and the index.
     entry: Option<(Box<[u8]>, Option<&'static str>)>,
-    mismatch: Option<MapMismatch>,
 }
 
 impl Inner {
     fn new(kind: ErrorKind, message: String, source: Option<Box<dyn std::error::Error + Send + Sync>>) -> Inner {
-        Inner {
-            kind,
-            message,
-            source,
-            unreadable: None,
-            is_repairable: false,
-            has_hint: false,
-            entry: None,
-            mismatch: None,
-        }
+        Inner { kind, message, source, unreadable: None, is_repairable: false, has_hint: false, entry: None }
     }
 }
 
@@ -120,12 +116,6 @@ impl Error {
 
     pub(crate) fn at_key(kind: ErrorKind, message: String, key: &[u8], index: Option<&'static str>) -> Error {
         Error(Arc::new(Inner { entry: Some((key.into(), index)), ..Inner::new(kind, message, None) }))
-    }
-
-    /// Reports that a map cannot be opened as declared; `what` names the difference and the remedy.
-    pub(crate) fn mismatch(mismatch: MapMismatch, what: impl fmt::Display) -> Error {
-        let inner = Inner::new(ErrorKind::InvalidArgument, format!("invalid argument: {what}"), None);
-        Error(Arc::new(Inner { mismatch: Some(mismatch), ..inner }))
     }
 
     /// Wraps an OS error that occurred while performing `what` (for example `"write"`) on `file`.
@@ -277,24 +267,6 @@ impl Error {
     /// Returns the name of the unique index that caused a [`Duplicate`](ErrorKind::Duplicate) error.
     pub fn index(&self) -> Option<&str> {
         self.0.entry.as_ref()?.1
-    }
-
-    /// Returns how a stored map differs from its declaration, if that is why it did not open. The kind of such an error
-    /// is [`InvalidArgument`](ErrorKind::InvalidArgument).
-    ///
-    /// ```
-    /// # use aidb_engine as aidb;
-    /// use aidb::{MapDef, typed::MapMismatch};
-    ///
-    /// # let db = aidb::DB::builder_in_memory().open()?;
-    /// const PRICES: MapDef<String, u64> = MapDef::new("prices");
-    /// db.map(PRICES.version(2))?;
-    /// let error = db.map(PRICES).unwrap_err();
-    /// assert_eq!(error.map_mismatch(), Some(MapMismatch::Version { stored: 2, declared: 1 }));
-    /// # Ok::<(), aidb::Error>(())
-    /// ```
-    pub fn map_mismatch(&self) -> Option<MapMismatch> {
-        self.0.mismatch
     }
 
     /// Returns true if a retry may succeed: after [`Conflict`](ErrorKind::Conflict), [`Deadlock`](ErrorKind::Deadlock)

@@ -15,7 +15,6 @@ pub mod health;
 pub mod key;
 pub mod limits;
 pub(crate) mod logging;
-pub(crate) mod map_mismatch;
 #[doc(hidden)]
 pub mod memory_pool;
 pub(crate) mod needs;

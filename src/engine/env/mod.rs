@@ -15,6 +15,7 @@
 //! [`StdEnv`] does map the tail of a log, unless you call [`disable_mapped_writes`].
 
 mod blocking_pool;
+mod code_id;
 #[cfg(target_os = "linux")]
 mod condvar;
 mod cpu_sharing;
@@ -146,6 +147,12 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// # Errors
     /// Fails if the operating system cannot create the thread.
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<Self::Join>;
+
+    /// Returns a number for the code at these addresses, which is the same in each run of one build and differs between
+    /// builds. Without one, indexes are verified at every open.
+    fn code_id(&self, _functions: &[usize]) -> Option<u64> {
+        None
+    }
 
     /// Runs `job` on another thread, on behalf of an async task. By default every job gets a new thread.
     ///

@@ -89,6 +89,10 @@ impl Env for StdEnv {
         Ok(StdEnv { disk: self.disk.hold_dir(dir)? })
     }
 
+    fn code_id(&self, functions: &[usize]) -> Option<u64> {
+        super::code_id::code_id(functions)
+    }
+
     fn share_held_dirs(&self) {
         self.disk.share_held_dirs();
     }

@@ -26,7 +26,8 @@ pub use crate::lsm::gate::{unless_full, writes_markers};
 pub use crate::lsm::identity::record_rollback;
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
 pub use crate::lsm::table_losses::{CorruptRange, TableLosses};
-pub use crate::typed::external::{ExternalMap, ExternalRecord, ExternalRows};
+pub use crate::typed::external::{ExternalMap, ExternalRecord};
+pub use crate::typed::map::MapSettings;
 pub use crate::typed::message::MessageCodec;
 pub use crate::typed::transfer::{MapFormats, MapImport, StoredShapes};
 pub use methods::*;
@@ -85,4 +86,9 @@ pub fn repair_dir<E: crate::env::Env>(
 
 pub fn lost_seqs(lost: &crate::lsm::Lost) -> Option<(crate::SeqNum, crate::SeqNum)> {
     lost.seqs
+}
+
+/// Returns true if `db` holds intermediate results of an upgrade.
+pub fn has_scratch_keyspaces<E: crate::env::Env>(db: &crate::Engine<E>) -> bool {
+    db.scratch_keyspaces().next().is_some()
 }

@@ -67,7 +67,7 @@ pub use self::handles::db::{CommitInfo, DB, Engine};
 #[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
-pub(crate) use self::handles::map_support::{FormatFence, Lifetime};
+pub(crate) use self::handles::map_support::{FormatFence, Lifetime, Moment};
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::ingest::IngestBatch;
 pub(crate) use self::handles::ops::ingest::{BulkLoad, Duplicate, LoadTarget, OnDuplicate};
@@ -89,9 +89,10 @@ pub use self::reads::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
 pub(crate) use self::versions::estimate;
 pub(crate) use self::versions::internal_keyspaces::{
-    CATALOG_KEYSPACE, REVERSE_INDEX, index_keyspace_name, is_internal_keyspace, replaced_name, version_keyspace_name,
+    CATALOG_KEYSPACE, REVERSE_INDEX, index_keyspace_name, is_internal_keyspace, replaced_name, scratch_name,
+    version_keyspace_name,
 };
-pub(crate) use self::versions::tree::MapHandles;
+pub(crate) use self::versions::tree::{IndexOrigin, MapHandles};
 #[doc(hidden)]
 pub use self::{
     files::corruption::WAY_OUT, files::corruption::WAY_OUT_BY_FAILOVER, files::open_retry as second_look,

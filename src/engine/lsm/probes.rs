@@ -205,5 +205,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("wal_trim_skips_recheck", "trimming an idle WAL drops a write that arrives while its segment is sealed"),
     ("watch_starts_late", "a watcher misses the commits right after its snapshot"),
     ("watch_lag_unreported", "a watcher whose buffer overflowed skips changes without being told"),
+    ("watch_misses_expiry", "a watcher is not told when the values in its snapshot expire"),
     ("watch_before_sync", "a watcher receives a change before its sync"),
 ];

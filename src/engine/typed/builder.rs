@@ -3,7 +3,7 @@
 use super::catalog::MapTypes;
 use super::index::{IndexFunction, IndexSchema, IndexSet, TypedIndex};
 use super::open::MapRequest;
-use super::upgrade::MigrationStep;
+use super::upgrade::{RowMerge, RustType, Step, StepKind};
 use super::view::Types;
 use super::{Codec, CodecError, Index, Indexed, IndexedMap, Key, Map, MapDef, MapView, StepOutput};
 use crate::base::Result;
@@ -52,35 +52,28 @@ impl<E: Env> Engine<E> {
     ) -> MapBuilder<'a, &Self, K, V, C, false> {
         MapBuilder::new(self, definition)
     }
-
-    /// Like [`migrate`](Self::migrate), but the map opens as an [`IndexedMap`] even if no index is declared.
-    pub fn indexed<'a, K: Key, V: 'static, C: Codec<V>>(
-        &self,
-        definition: MapDef<'_, K, V, C>,
-    ) -> MapBuilder<'a, &Self, K, V, C, true> {
-        MapBuilder::new(self, definition)
-    }
 }
 
 impl<E: Env> ReadOnly<E> {
-    /// Prepares to read a map through some or all of its indexes.
-    pub fn indexed<'a, K: Key, V: 'static, C: Codec<V>>(
+    /// Prepares to read a map through some or all of its indexes, which you declare with [`with`](MapBuilder::with).
+    pub fn migrate<'a, K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
-    ) -> MapBuilder<'a, &Self, K, V, C, true> {
+    ) -> MapBuilder<'a, &Self, K, V, C, false> {
         MapBuilder::new(self, definition)
     }
 }
 
 impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a, D, K, V, C, INDEXED> {
     pub(crate) fn new(db: D, definition: MapDef<'_, K, V, C>) -> Self {
-        MapBuilder { db, request: MapRequest::new(MapTypes::of(definition)), indexes: Vec::new(), types: PhantomData }
+        let request = MapRequest { value_type: Some(RustType::of::<V>()), ..MapRequest::new(MapTypes::of(definition)) };
+        MapBuilder { db, request, indexes: Vec::new(), types: PhantomData }
     }
 
     /// Adds the step that converts a value of `version` to the next version toward the declared one.
     ///
-    /// It runs once for each row, in key order. An upgrade that fails or is interrupted starts over. Both versions have
-    /// the declared name and codec, so a step that precedes a change of those must be a [`convert`](Self::convert).
+    /// It runs for each row, in key order. An upgrade that fails or is interrupted starts over. Both versions have the
+    /// declared name, codec and removed fields, so a step that precedes a change of those must be a [`convert`](Self::convert).
     pub fn from<Old: 'static, New: 'static>(self, version: u32, step: impl Fn(Old) -> New + Send + 'a) -> Self
     where
         C: Codec<Old> + Codec<New>,
@@ -97,7 +90,7 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
     where
         C: Codec<Old> + Codec<New>,
     {
-        self.request.steps.push(MigrationStep::of_values::<K, Old, New, V, C>(&self.request.types, version, step));
+        self.request.steps.push(Step::of_values::<K, Old, New, C>(&self.request.types, version, step));
         self
     }
 
@@ -125,19 +118,74 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
     /// # Ok::<(), aidb::Error>(())
     /// ```
     ///
-    /// If `from` has another name, its rows *move* to the declared map. The old map is emptied and marked as moved, so
-    /// that a previous release gets an error. Steps from several maps merge them. The declared map must be empty, unless
-    /// its own rows are converted too.
-    ///
-    /// To split a map instead, declare it with a new version in the same [upgrade](Engine::upgrade). Each of its rows
-    /// then goes through all the steps that start at its old version.
+    /// If `from` has another name, the step *copies*: it never changes that map, and runs only once. That fills a new
+    /// map from one that stays as it is, or splits a map that gets a new version in the same [upgrade](Engine::upgrade).
+    /// To rename a map, use [`move_from`](Self::move_from).
     pub fn convert<OldK: Key, OldV: 'static, OldC: Codec<OldV>, NewK: Key, NewV: 'static, NewC: Codec<NewV>>(
         mut self,
         from: MapDef<'_, OldK, OldV, OldC>,
         to: MapDef<'_, NewK, NewV, NewC>,
         step: impl Fn(OldK, OldV, &mut StepOutput<'_, NewK, NewV, NewC>) -> Result<(), CodecError> + Send + 'a,
     ) -> Self {
-        self.request.steps.push(MigrationStep::of_rows::<_, _, _, _, _, _, V>(from, to, step));
+        self.request.steps.push(Step::of_rows(StepKind::Convert, from, to, step));
+        self
+    }
+
+    /// Like [`convert`](Self::convert) from another map, but **empties that map**. Moves from several maps merge them.
+    ///
+    /// The old name is marked as moved, so that a previous release gets an error. Its indexes have to be declared on
+    /// this builder, or removed with [`without`](Self::without). `to` must be empty, unless its own rows are converted
+    /// from an earlier version.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # use aidb::MapDef;
+    /// # let db = aidb::DB::builder_in_memory().open()?;
+    /// const USERS: MapDef<u64, String> = MapDef::new("users");
+    /// const ACCOUNTS: MapDef<u64, String> = MapDef::new("accounts");
+    /// db.map(USERS)?.put(&7, "Ada")?;
+    ///
+    /// let renamed = db.migrate(ACCOUNTS).move_from(USERS, ACCOUNTS, |id, name, rows| Ok(rows.put(&id, &name)?));
+    /// assert!(renamed.open()?.contains_key(&7)? && db.map(USERS).is_err());
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    pub fn move_from<OldK: Key, OldV: 'static, OldC: Codec<OldV>, NewK: Key, NewV: 'static, NewC: Codec<NewV>>(
+        mut self,
+        from: MapDef<'_, OldK, OldV, OldC>,
+        to: MapDef<'_, NewK, NewV, NewC>,
+        step: impl Fn(OldK, OldV, &mut StepOutput<'_, NewK, NewV, NewC>) -> Result<(), CodecError> + Send + 'a,
+    ) -> Self {
+        self.request.steps.push(Step::of_rows(StepKind::Move, from, to, step));
+        self
+    }
+
+    /// Combines the rows to which the steps that end at the definition `to` give the same key, instead of failing with
+    /// [`Duplicate`](crate::ErrorKind::Duplicate).
+    ///
+    /// `merge` gets the value so far and the next one. They come in the order of the names of their old maps, and then
+    /// of their old keys. The result expires when the last of its rows would have.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # use aidb::MapDef;
+    /// # let db = aidb::DB::builder_in_memory().open()?;
+    /// const VISITS_V1: MapDef<String, u64> = MapDef::new("visits");
+    /// const VISITS: MapDef<String, u64> = MapDef::new("visits").version(2);
+    /// db.map(VISITS_V1)?.ingest([("Home", 2), ("home", 3)])?;
+    ///
+    /// let visits = db
+    ///     .migrate(VISITS)
+    ///     .convert(VISITS_V1, VISITS, |page, count, rows| Ok(rows.put(&page.to_lowercase(), &count)?))
+    ///     .merge_duplicates(VISITS, |sum, count| sum + count);
+    /// assert_eq!(visits.open()?.get("home")?, Some(5));
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    pub fn merge_duplicates<NewK: Key, NewV: 'static, NewC: Codec<NewV>>(
+        mut self,
+        to: MapDef<'_, NewK, NewV, NewC>,
+        merge: impl Fn(NewV, NewV) -> NewV + Send + 'a,
+    ) -> Self {
+        self.request.merges.push(RowMerge::new(to, merge));
         self
     }
 
@@ -178,9 +226,10 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
         self
     }
 
-    /// Forgets which `Postcard` type the stored values are recorded to have, and trusts the declared one instead.
+    /// Forgets which `Postcard` schema the stored values are recorded to have, and trusts the declared type instead,
+    /// provided that it decodes them all.
     ///
-    /// Use it once if the record is wrong, for example because release 0.3.0 has rewritten the values as another type.
+    /// Use it once if the record is wrong. For as long as the call stays in your code, nothing detects a changed type.
     pub fn reset_shape(mut self) -> Self {
         self.request.resets_shape = true;
         self
@@ -201,7 +250,8 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C
     /// which rolls a migration back. Migrating an indexed map rebuilds its indexes.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a step is missing or fails, or the map has a live
+    /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if no step starts at the stored version.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a step fails, or the map has a live
     /// handle. [`Decode`](crate::ErrorKind::Decode) if a value does not fit its step, and
     /// [`Panicked`](crate::ErrorKind::Panicked) if a step panics. [`Duplicate`](crate::ErrorKind::Duplicate) if two rows
     /// get the same key. [`Error::key`](crate::Error::key) names the old entry. Otherwise as [`Engine::map`], or
@@ -234,7 +284,8 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &ReadOnly<E>, K, V,
     /// Opens the map for reading. Nothing is migrated, built or removed.
     ///
     /// # Errors
-    /// Those of [`ReadOnly::map`], and [`NotFound`](crate::ErrorKind::NotFound) if an index is not built as declared.
+    /// Those of [`ReadOnly::map`], and [`NotFound`](crate::ErrorKind::NotFound) if an index is not built as declared,
+    /// which includes one that another function has built.
     pub fn open(self) -> Result<MapView<K, V, C, Indexed<ReadOnly<E>>>> {
         let (db, request) = self.into_request();
         IndexSet::open_read_only(db, request).map(|(context, indexed)| MapView::new(context, indexed))

@@ -1,10 +1,9 @@
 //! Value codecs, and the errors for entries that do not encode or decode.
 
 use super::MapContext;
-use super::fingerprint::Fingerprint;
 use super::format::decode_exact;
 use super::key::Key;
-use super::shape::{EmittedParts, Shape};
+use super::shape::DeclaredShape;
 use crate::base::{Error, ErrorKind, Result};
 
 /// The initial buffer size for an encoded value.
@@ -57,22 +56,17 @@ pub trait Codec<V>: 'static {
     /// An error fails the read with [`ErrorKind::Decode`].
     fn decode(bytes: &[u8]) -> Result<V, CodecError>;
 
-    /// Like [`encode`](Self::encode), but may also return the layouts that the value uses.
+    /// Like [`decode`](Self::decode), for a map with [removed fields](super::MapDef::removed_fields).
     #[doc(hidden)]
-    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
-        Self::encode(value, out).map(|()| None)
+    #[inline]
+    fn decode_without(bytes: &[u8], _removed_fields: &[&str]) -> Result<V, CodecError> {
+        Self::decode(bytes)
     }
 
-    /// Returns a way to find the structure of values, if the catalog should record it. Only this crate can name the result.
+    /// Returns the structure of the values, if the catalog has to record it. Only this crate can name the result.
     #[doc(hidden)]
-    fn value_shape(_is_versioned: bool) -> Option<&'static Shape> {
-        None
-    }
-
-    /// Returns the structure of `value`, if a write must not decode it to find that.
-    #[doc(hidden)]
-    fn emitted_parts(_value: &V) -> Option<EmittedParts> {
-        None
+    fn shape() -> DeclaredShape {
+        DeclaredShape::NotNeeded
     }
 }
 
@@ -84,32 +78,12 @@ pub trait EncodeValue<V, C> {
     /// # Errors
     /// Those of [`Codec::encode`].
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError>;
-
-    /// Like [`Codec::encode_with_fingerprint`].
-    #[doc(hidden)]
-    fn encode_value_with_fingerprint(&self, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
-        self.encode_value(out).map(|()| None)
-    }
-
-    /// Like [`Codec::emitted_parts`].
-    #[doc(hidden)]
-    fn emitted_value_parts(&self) -> Option<EmittedParts> {
-        None
-    }
 }
 
 impl<V, C: Codec<V>> EncodeValue<V, C> for V {
     #[inline]
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         C::encode(self, out)
-    }
-
-    fn encode_value_with_fingerprint(&self, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
-        C::encode_with_fingerprint(self, out)
-    }
-
-    fn emitted_value_parts(&self) -> Option<EmittedParts> {
-        C::emitted_parts(self)
     }
 }
 
@@ -156,15 +130,6 @@ pub(crate) fn encode_value<V, C>(map: &str, value: &(impl EncodeValue<V, C> + ?S
     }
 }
 
-pub(super) fn encode_with_fingerprint<V, C>(
-    map: &str,
-    value: &(impl EncodeValue<V, C> + ?Sized),
-) -> Result<(Vec<u8>, Option<Fingerprint>)> {
-    let mut out = Vec::with_capacity(VALUE_BYTES_TYPICAL);
-    let fingerprint = value.encode_value_with_fingerprint(&mut out).map_err(|cause| encoding_error(map, &cause))?;
-    Ok((out, fingerprint))
-}
-
 #[cold]
 fn encoding_error(map: &str, cause: &CodecError) -> Error {
     Error::invalid_argument(format_args!("cannot encode a value for map {map:?}: {cause}"))
@@ -184,8 +149,7 @@ pub(crate) fn decode_key<K: Key>(map: &MapContext, key: &[u8]) -> Result<K> {
 
 #[inline]
 pub(crate) fn decode_value<K: Key, V, C: Codec<V>>(map: &MapContext, key: &[u8], value: &[u8]) -> Result<V> {
-    map.check_shape(show_key::<K>, key, value)?;
-    C::decode(value).map_err(|cause| {
+    C::decode_without(value, map.removed_fields).map_err(|cause| {
         let message = format!(
             "cannot decode the value of key {} in map {map:?}: {cause}; \
              make the value type accept the stored data, migrate the map, or overwrite the entry",

@@ -8,7 +8,7 @@
 //! layout. **Checked by** `a_newtype_and_its_inner_type_do_not_share_a_map` and `maps_without_a_layout_stay_readable`.
 
 use super::format::decode_exact;
-use super::{Codec, MapMismatch, Plain, Verified};
+use super::{Codec, Plain, Verified};
 use crate::base::{Error, Result};
 use crate::lsm::Readable;
 use std::any::{TypeId, type_name};
@@ -52,7 +52,7 @@ impl ValueLayout {
             "map {name:?} has {stored} values, but was opened with {wanted} values, which are encoded differently; \
              use the original type, or copy the entries to a map with a new name"
         );
-        Err(Error::mismatch(MapMismatch::Types, what))
+        Err(Error::invalid_argument(what))
     }
 }
 

@@ -18,8 +18,15 @@ use std::time::Duration;
 /// ```
 pub struct MapDef<'a, K, V, C = Plain> {
     name: &'a str,
-    pub(super) version: Option<u32>,
+    pub(super) settings: MapSettings,
     types: Types<K, V, C>,
+}
+
+/// What a [`MapDef`] declares besides its name and types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MapSettings {
+    pub(super) version: Option<u32>,
+    pub(super) removed_fields: &'static [&'static str],
 }
 
 impl<'a, K, V, C> MapDef<'a, K, V, C> {
@@ -29,7 +36,7 @@ impl<'a, K, V, C> MapDef<'a, K, V, C> {
         K: Key,
         C: Codec<V>,
     {
-        MapDef { name, version: None, types: PhantomData }
+        MapDef { name, settings: MapSettings { version: None, removed_fields: &[] }, types: PhantomData }
     }
 
     /// Declares the version of the value type, starting at 1, which is also the version of a map without one.
@@ -37,10 +44,29 @@ impl<'a, K, V, C> MapDef<'a, K, V, C> {
     /// A map that is stored at another version opens only through [`Engine::migrate`].
     #[must_use]
     pub const fn version(self, version: u32) -> Self {
-        MapDef { version: Some(version), ..self }
+        MapDef { settings: MapSettings { version: Some(version), ..self.settings }, ..self }
     }
 
-    /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`Engine::drop_keyspace`].
+    /// Declares the `Json` fields that the value type no longer has, so that reads skip them instead of failing.
+    ///
+    /// A nested field has the path that the error shows, such as `address.zip`, in which arrays do not appear. `*` stands
+    /// for any one name, such as the key of a map, and `**` for any number of names.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # #[cfg(feature = "serde-json")] {
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct User {}
+    /// const USERS: aidb::MapDef<u64, User, aidb::Json> =
+    ///     aidb::MapDef::new("users").removed_fields(&["fax", "devices.*.pager"]);
+    /// # }
+    /// ```
+    #[must_use]
+    pub const fn removed_fields(self, paths: &'static [&'static str]) -> Self {
+        MapDef { settings: MapSettings { removed_fields: paths, ..self.settings }, ..self }
+    }
+
+    /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`Engine::map_version`].
     pub const fn name(&self) -> &'a str {
         self.name
     }
@@ -87,18 +113,26 @@ impl<E: Env> Engine<E> {
     /// An existing untyped keyspace becomes a map if its first and last entry decode as these types.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has another key encoding, codec or version,
-    /// has indexes, or has moved, and the errors of [`keyspace`](Self::keyspace).
+    /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the map has another version.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema, has
+    /// indexes, or has moved. Also the errors of [`keyspace`](Self::keyspace).
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, E>> {
         Ok(MapRequest::new(MapTypes::of(definition)).open(self)?.typed())
     }
 
-    /// Opens a typed map, or returns `None` if it does not exist or has [moved](Self::copy_map).
+    /// Deletes a map with its rows and indexes, and returns true if it existed. It also frees a name that has moved.
+    ///
+    /// Only the name and version of `definition` have to match, so you need not keep the types.
     ///
     /// # Errors
-    /// Same as [`map`](Self::map).
-    pub fn find_map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Option<Map<K, V, C, E>>> {
-        Ok(MapRequest::new(MapTypes::of(definition)).find(self)?.map(|map| map.typed()))
+    /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the map has another version, as after a later release
+    /// has reused the name. [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it has a live handle, or is an
+    /// untyped keyspace.
+    ///
+    /// # Durability
+    /// Same as [`drop_keyspace`](Self::drop_keyspace).
+    pub fn drop_map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<bool> {
+        MapRequest::new(MapTypes::of(definition)).drop_map(self)
     }
 }
 
@@ -106,8 +140,8 @@ impl<E: Env> ReadOnly<E> {
     /// Opens a typed map for reading. It follows [`refresh`](Self::refresh).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it was created with another key encoding or codec.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and those of [`Engine::map`] if it has
+    /// another version or other types.
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<MapView<K, V, C, Self>> {
         MapTypes::of(definition).open_read_only(self).map(|(context, rows)| MapView::new(context, rows))
     }
@@ -118,8 +152,7 @@ impl<E: Env> ReadOnly<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        let _write = self.context.begin_write();
-        self.raw.put(KeyWriter::of(key), self.context.encode(&self.raw, value)?)
+        self.raw.put(KeyWriter::of(key), self.context.encode(value)?)
     }
 
     /// Sets `key` to `value` until `ttl` has passed; see [`Engine::put_with_ttl`].
@@ -129,8 +162,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let _write = self.context.begin_write();
-        self.raw.put_with_ttl(KeyWriter::of(key), self.context.encode(&self.raw, value)?, ttl)
+        self.raw.put_with_ttl(KeyWriter::of(key), self.context.encode(value)?, ttl)
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -139,7 +171,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.prepare(value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.encode(value)?)
     }
 
     /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
@@ -156,8 +188,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
 
     /// Bulk-loads entries in strictly ascending key order, all or none; see [`Engine::ingest`].
     pub fn ingest(&self, entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)>) -> Result<CommitInfo> {
-        let _write = self.context.begin_write();
-        let encode = |(key, value)| Ok((KeyWriter::of(&key), self.context.encode::<V, C, E>(&self.raw, &value)?));
+        let encode = |(key, value)| Ok((KeyWriter::of(&key), self.context.encode::<V, C>(&value)?));
         self.raw.try_ingest(&mut entries.into_iter().map(encode))
     }
 
@@ -193,11 +224,5 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
 
     fn writer(&self) -> RowWriter<'_, E> {
         RowWriter { context: &self.context, transaction: None, rows: &self.raw, indexes: None }
-    }
-}
-
-impl<K, V, C, E: Env> AsRef<Self> for Map<K, V, C, E> {
-    fn as_ref(&self) -> &Self {
-        self
     }
 }

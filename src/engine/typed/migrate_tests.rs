@@ -1,4 +1,4 @@
-//! Migrations, copies, and the calls that read a row before they write it.
+//! Migrations, moves, drops, and the calls that read a row before they write it.
 
 use crate::base::fixtures::read_golden;
 use crate::{
@@ -111,27 +111,46 @@ fn nothing_from_before_a_migration_reaches_the_map() {
     assert_eq!(reader.map(V2).unwrap().get(&1).unwrap(), Some(-1));
 }
 
+fn move_rows(db: &DB, new_key: fn(u32) -> i64) -> Result<Map<i64, String>> {
+    db.migrate(COPY).move_from(V1, COPY, |key, value, rows| Ok(rows.put(&new_key(key), &padded(value))?)).open()
+}
+
 #[test]
-fn a_copy_moves_every_entry_or_none() {
+fn a_move_takes_every_entry_or_none() {
     let db = filled(10);
-    let error = assert_fails(db.copy_map(V1, COPY, |key, value| ((key % 9).into(), padded(value))), "new key 0");
+    let error = assert_fails(move_rows(&db, |key| (key % 9).into()), "new key 0");
     assert_eq!((error.kind(), error.key()), (&ErrorKind::Duplicate, Some(9u32)));
-    assert!(db.find_map(COPY).unwrap().is_none());
-    assert_eq!(db.find_map(V1).unwrap().unwrap().iter().count(), 10);
+    assert_eq!((db.map_version("copy").unwrap(), db.map(V1).unwrap().len().unwrap()), (None, 10));
 
-    let copy = || db.copy_map(V1, COPY, |key, value| (-i64::from(key), padded(value)));
+    let negate = || move_rows(&db, |key| -i64::from(key));
     db.map(COPY).unwrap().put(&1, "taken").unwrap();
-    assert_fails(copy(), "not empty");
+    assert_fails(negate(), "not empty");
     db.map(COPY).unwrap().clear().unwrap();
-    assert_eq!([copy().unwrap(), copy().unwrap()], [true, false]);
-
-    let map = db.map(COPY).unwrap();
-    assert!(map.iter().keys().map(Result::unwrap).eq(-9..=0) && map.ttl(&0).unwrap().is_some());
+    for _ in 0..2 {
+        let map = negate().unwrap();
+        assert!(map.iter().keys().map(Result::unwrap).eq(-9..=0) && map.ttl(&0).unwrap().is_some());
+    }
     assert_fails(db.map(V1), "has moved to \"copy\"");
+
+    let move_back = || db.migrate(V1).move_from(COPY, V1, |key, _, rows| Ok(rows.put(&(-key as u32), &0)?)).open();
+    assert_fails(move_back(), "free this name with `drop_map`");
+    assert!(db.drop_map(V1).unwrap());
+    assert_eq!(move_back().unwrap().len().unwrap(), 10);
+}
+
+#[test]
+fn only_an_unused_map_of_the_given_version_is_dropped() {
+    let db = filled(3);
+    let map = db.migrate(V1).with(BY_VALUE).open().unwrap();
+    assert_fails(db.drop_map(V1), "in use");
     drop(map);
-    assert_fails(db.copy_map(COPY, V1, |_, _| (0, 0)), "new key 0");
-    assert!(db.find_map(V1).unwrap().is_none() && db.map(V1).is_err());
-    assert!(db.copy_map(COPY, V1, |key, _| (-key as u32, 0)).unwrap());
+    assert_eq!(*db.drop_map(V2).unwrap_err().kind(), ErrorKind::VersionMismatch { stored: 1, declared: 2 });
+
+    let without_types = MapDef::<(), ()>::new("map");
+    assert_eq!([db.drop_map(without_types).unwrap(), db.drop_map(V1).unwrap()], [true, false]);
+    assert!(db.map(V3).unwrap().is_empty().unwrap());
+    db.keyspace("copy", KeyspaceOptions::default()).unwrap();
+    assert_fails(db.drop_map(COPY), "is not a map");
 }
 
 #[test]
@@ -141,8 +160,8 @@ fn compatible_with_refuses_what_the_release_could_not_open() {
     let seq = db.visible_seq();
     assert_fails(to_v2(&db), "compatible_with");
     assert_fails(db.map(COPY.version(2)), "compatible_with");
-    assert_fails(db.indexed(V1).with(BY_VALUE).open(), "compatible_with");
-    assert_fails(db.copy_map(V1, COPY, |key, _| (key.into(), String::new())), "compatible_with");
+    assert_fails(db.migrate(V1).with(BY_VALUE).open(), "compatible_with");
+    assert_fails(move_rows(&db, i64::from), "compatible_with");
     assert_eq!((db.visible_seq(), db.keyspaces()), (seq, vec!["map".into()]));
 }
 
@@ -191,7 +210,7 @@ fn an_ingest_with_a_rejected_value_loads_nothing() {
 }
 
 /// Stores the entries of a golden file, whose keyspaces get the IDs that its records name.
-fn load_golden(file: &str) -> DB {
+pub(super) fn load_golden(file: &str) -> DB {
     fn unescape(text: &str) -> Vec<u8> {
         let mut chunks = text.split("\\x");
         let first = chunks.next().unwrap().bytes();
@@ -232,13 +251,14 @@ fn indexes_that_release_0_4_0_built_are_kept_and_maintained() {
     let id = |name| db.find_keyspace(name).unwrap().id();
     let old_id = id("__aidb_index/1/value");
 
-    let map = db.indexed(V1).with(BY_VALUE).with(IS_ODD).open().unwrap();
+    let map = db.migrate(V1).with(BY_VALUE).with(IS_ODD).open().unwrap();
     map.put(&1, &2).unwrap();
     assert_eq!((map.by(BY_VALUE).get(&1).unwrap(), map.by(IS_ODD).get_all(&false).count()), (None, 2));
     assert_eq!((map.check_indexes().unwrap().is_ok(), id("__aidb_index/1/value")), (true, old_id));
 }
 
 /// Compares the entries of some keyspaces with a golden file.
+#[cfg(feature = "postcard")]
 fn assert_golden(db: &DB, file: &str, keyspaces: &[&str]) {
     let mut lines = Vec::new();
     for name in keyspaces {
@@ -253,33 +273,25 @@ fn assert_golden(db: &DB, file: &str, keyspaces: &[&str]) {
 }
 
 #[test]
-fn stored_maps_match_the_golden_files() {
-    let db = filled(2);
-    db.indexed(V1).with(BY_VALUE).with(Index::new("odd", |value| Some(value % 2 == 1)).version(2)).open().unwrap();
-    let indexes = ["__aidb_index/1/value", "__aidb_index/1/odd", "__aidb_index/1/by row"];
-    assert_golden(&db, "map_reverse_index.txt", &[&["__aidb_maps", "map"][..], &indexes].concat());
+fn the_reverse_index_of_release_0_5_0_is_kept_and_maintained() {
+    const IS_ODD: Index<u32, bool> = Index::new("odd", |value| Some(value % 2 == 1)).version(2);
+    let db = load_golden("map_reverse_index.txt");
+    let ids = || ["value", "odd", "by row"].map(|name| db.find_keyspace("map").unwrap().find_index(name).unwrap().id());
+    let old_ids = ids();
 
-    #[cfg(feature = "postcard")]
-    {
-        let db = filled(2);
-        let versioned = MapDef::<u32, Result<Option<Duration>, String>, crate::Postcard>::new("new").version(3);
-        db.copy_map(V1, versioned, |key, value| (key, Ok(Some(Duration::from_secs(value.into()))))).unwrap();
-        assert_golden(&db, "map_shape.txt", &["__aidb_maps", "map", "new"]);
-    }
+    let map = db.migrate(V1).with(BY_VALUE).with(IS_ODD).open().unwrap();
+    map.put(&1, &2).unwrap();
+    assert_eq!((map.check_indexes().unwrap().is_ok(), map.by(BY_VALUE).get(&1).unwrap(), ids()), (true, None, old_ids));
 }
 
 #[cfg(feature = "postcard")]
 #[test]
-fn the_shape_that_release_0_4_0_recorded_is_still_checked() {
-    fn definition<V: serde::Serialize + serde::de::DeserializeOwned>() -> MapDef<'static, u32, V, crate::Postcard> {
-        MapDef::new("new").version(3)
-    }
-
-    let db = load_golden("map_versioned.txt");
-    assert_fails(db.map(definition::<Result<Option<(i64, u32)>, String>>()), "has i64 in place of u64");
-    let seq = db.visible_seq();
-    let map = db.map(definition::<Result<Option<Duration>, String>>()).unwrap();
-    assert_eq!(map.get(&1).unwrap(), Some(Ok(Some(Duration::from_secs(1)))));
-    map.put(&2, &Err("unused so far".into())).unwrap();
-    assert_eq!(db.visible_seq().0, seq.0 + 1, "the old record has every part");
+fn a_schema_and_a_fill_match_the_golden_file() {
+    let db = filled(2);
+    let new = MapDef::<u32, Result<Option<Duration>, String>, crate::Postcard>::new("new").version(3);
+    let fill = db
+        .migrate(new)
+        .convert(V1, new, |key, value, rows| Ok(rows.put(&key, &Ok(Some(Duration::from_secs(value.into()))))?));
+    fill.open().unwrap();
+    assert_golden(&db, "map_schema.txt", &["__aidb_maps", "map", "new"]);
 }

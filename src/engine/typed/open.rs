@@ -7,25 +7,26 @@
 //! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
 
 use super::catalog::{MapTypes, NewRecords, StoredMap};
-use super::context::{RecordRows, guards, open_guard, read_shape, record_pending, scan};
-use super::index::{IndexSchema, IndexSet};
-use super::record::{self, MapPhase, MapRecord};
-use super::shape::{Shape, ShapeGraph, ShapeGuard};
-use super::upgrade::{self, MapDeclaration, MigrationStep};
+use super::index::{IndexSchema, IndexSet, IndexSpec};
+use super::record::{self, MapRecord};
+use super::shape::Shape;
+use super::upgrade::{self, RowMerge, RustType, Step};
 use super::{Indexed, IndexedMap, Map, MapContext, MapView};
-use crate::base::concat_map::ConcatMap;
 use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
+use crate::lsm::version_keyspace_name;
 use crate::lsm::{CATALOG_KEYSPACE, Engine, FormatFence, Keyspace, MapHandles, ReadOnly, WriteBatch};
-use crate::lsm::{check_keyspace_name, is_internal_keyspace, version_keyspace_name};
-use std::panic::AssertUnwindSafe;
+use crate::planted;
 use std::sync::{Arc, Weak};
 
 /// Everything that a program declares about a map.
 pub(crate) struct MapRequest<'a> {
     pub(super) types: MapTypes,
-    pub(super) steps: Vec<MigrationStep<'a>>,
+    /// Known if the request comes from a builder.
+    pub(super) value_type: Option<RustType>,
+    pub(super) steps: Vec<Step<'a>>,
+    pub(super) merges: Vec<RowMerge<'a>>,
     pub(super) indexes: Option<Arc<IndexSchema>>,
     pub(super) removed_indexes: Vec<String>,
     pub(super) resets_shape: bool,
@@ -36,14 +37,11 @@ pub(crate) struct OpenedMap<E: Env> {
     context: Arc<MapContext>,
     rows: Keyspace<E>,
     indexes: Option<IndexSet<Keyspace<E>>>,
-    record_rows: Option<Arc<RecordRows>>,
 }
 
 impl<E: Env> OpenedMap<E> {
     pub(crate) fn typed<K, V, C>(self) -> Map<K, V, C, E> {
-        let mut map = MapView::new(self.context, self.rows);
-        map.record_rows = self.record_rows;
-        map
+        MapView::new(self.context, self.rows)
     }
 
     pub(crate) fn indexed<K, V, C>(self) -> IndexedMap<K, V, C, E> {
@@ -54,34 +52,59 @@ impl<E: Env> OpenedMap<E> {
 
 impl MapRequest<'_> {
     pub(crate) fn new(types: MapTypes) -> Self {
-        MapRequest { types, steps: Vec::new(), indexes: None, removed_indexes: Vec::new(), resets_shape: false }
-    }
-
-    /// Opens the map unless it is missing or has moved.
-    #[inline(never)]
-    pub(crate) fn find<E: Env>(&self, db: &Engine<E>) -> Result<Option<OpenedMap<E>>> {
-        check_definition(&self.types)?;
-        let Some(rows) = db.find_keyspace(&self.types.name) else { return Ok(None) };
-        match MapRecord::read(&db.catalog()?, rows.name(), rows.id())? {
-            Some(MapRecord { phase: MapPhase::MovedTo(_), .. }) => Ok(None),
-            _ => self.open(db).map(Some),
+        MapRequest {
+            types,
+            value_type: None,
+            steps: Vec::new(),
+            merges: Vec::new(),
+            indexes: None,
+            removed_indexes: Vec::new(),
+            resets_shape: false,
         }
     }
 
     #[inline(never)]
     pub(crate) fn open<E: Env>(&self, db: &Engine<E>) -> Result<OpenedMap<E>> {
-        Ok(upgrade::open_all(db, &[self.declaration()])?.pop().expect("one map was declared"))
+        Ok(upgrade::open_all(db, std::slice::from_ref(self))?.pop().expect("one map was declared"))
     }
 
-    pub(super) fn declaration(&self) -> MapDeclaration<'_> {
-        MapDeclaration {
-            types: &self.types,
-            steps: self.steps.iter().map(MigrationStep::borrow).collect(),
-            indexes: self.indexes.as_ref(),
-            removed_indexes: &self.removed_indexes,
-            resets_shape: self.resets_shape,
-            is_copy: false,
+    /// Drops the map, and returns true if it existed.
+    #[inline(never)]
+    pub(crate) fn drop_map<E: Env>(&self, db: &Engine<E>) -> Result<bool> {
+        self.types.validate()?;
+        let Some(rows) = db.find_keyspace(&self.types.name) else { return Ok(false) };
+        let mut map = LockedMap::new(db, &rows, &self.types)?;
+        if !map.has_version {
+            let name = rows.name();
+            return Err(Error::invalid_argument(format_args!("{name:?} is not a map; remove it with `drop_keyspace`")));
         }
+        map.record.clone().live_version().map_or(Ok(()), |stored| self.types.check_version(stored))?;
+        map.make_exclusive("drop")?;
+        db.drop_keyspace(rows.name())
+    }
+
+    pub(super) fn specs(&self) -> &[IndexSpec] {
+        self.indexes.as_ref().map_or(&[], |schema| &schema.specs)
+    }
+
+    /// Returns the list for the map's record.
+    pub(super) fn index_names(&self) -> Option<Vec<String>> {
+        let names = Vec::from_iter(self.specs().iter().map(|spec| spec.name.to_owned()));
+        (!names.is_empty()).then_some(names)
+    }
+
+    /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
+    pub(super) fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
+        let name = &self.types.name;
+        self.types.validate()?;
+        if self.types.version() > 1 {
+            check_compatibility(db, name, "a version above 1")?;
+        }
+        if let Some(schema) = &self.indexes {
+            schema.validate()?;
+            check_compatibility(db, name, "an index")?;
+        }
+        Ok(())
     }
 }
 
@@ -122,18 +145,6 @@ impl<E: Env> ReadOnly<E> {
     }
 }
 
-pub(super) fn check_definition(types: &MapTypes) -> Result<()> {
-    let name = &types.name;
-    check_keyspace_name(name)?;
-    if is_internal_keyspace(name) {
-        return Err(Error::invalid_argument(format_args!("the map name {name:?} is reserved; choose another")));
-    }
-    if types.version() == 0 {
-        return Err(Error::invalid_argument(format_args!("map {name:?} has version 0, but versions start at 1")));
-    }
-    Ok(())
-}
-
 /// Fails if the database must stay readable by a release that would refuse a map with `feature`.
 pub(super) fn check_compatibility<E: Env>(db: &Engine<E>, name: &str, feature: &str) -> Result<()> {
     match db.compatible_with() {
@@ -156,11 +167,12 @@ pub(super) struct LockedMap<'a, E: Env> {
     pub(super) is_recorded: bool,
     /// True if the catalog or the MANIFEST says which version the rows have.
     pub(super) has_version: bool,
-    /// Checks the stored rows against the type that is about to read them.
-    pub(super) guard: Option<Arc<ShapeGuard>>,
+    /// True if the catalog lacks the schema of the declared type.
+    has_new_shape: bool,
+    write_error: Option<Error>,
     /// Lifted before the lock is released.
     pub(super) fence: Option<FormatFence<E>>,
-    handles: MutexGuard<'a, E, MapHandles>,
+    pub(super) handles: MutexGuard<'a, E, MapHandles>,
 }
 
 impl<'a, E: Env> LockedMap<'a, E> {
@@ -175,7 +187,19 @@ impl<'a, E: Env> LockedMap<'a, E> {
         let record =
             stored.unwrap_or_else(|| MapRecord { version: version.unwrap_or(types.version()), ..types.new_record() });
         let has_version = is_recorded || version.is_some();
-        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, has_version, guard: None, fence: None, handles })
+        Ok(LockedMap {
+            db,
+            rows,
+            catalog,
+            types,
+            record,
+            is_recorded,
+            has_version,
+            has_new_shape: false,
+            write_error: None,
+            fence: None,
+            handles,
+        })
     }
 
     pub(super) fn stored(&self) -> StoredMap<'_, Keyspace<E>> {
@@ -186,14 +210,28 @@ impl<'a, E: Env> LockedMap<'a, E> {
         Ok(self.rows.iter().keys().next().transpose()?.is_none())
     }
 
-    /// Unless `may_decode`, this keeps out of application code [where it can](ShapeGuard::open).
-    pub(super) fn check_types(&mut self, may_decode: bool) -> Result<NewRecords> {
-        self.types.check_version(self.record.version)?;
+    /// Fails unless the declared types fit the map. Returns the records that they add.
+    pub(super) fn check_types(&mut self, resets_shape: bool) -> Result<NewRecords> {
+        let (types, version) = (self.types, self.record.version);
+        types.check_version(version)?;
         if !self.is_recorded {
-            self.types.check_existing_data(self.rows)?;
+            types.check_existing_data(self.rows)?;
         }
-        let mut new_records = self.types.check(&self.stored(), &self.record)?;
-        new_records.extend(self.guard_rows(self.types.values.shape, self.types.is_strict(), may_decode)?);
+        let mut new_records = types.check(&self.stored(), &self.record)?;
+
+        if resets_shape {
+            self.check_unused("reset the shape of")?;
+        }
+        let recorded = if resets_shape { Shape::default() } else { self.stored().shape(version)? };
+        let shape = match types.check_shape(&recorded)? {
+            Some(shape) if !recorded.is_exact() => Some(types.adopt(self.rows, shape)?),
+            extended => extended.or_else(|| resets_shape.then(Shape::default)),
+        };
+        planted!(self.db.env(), "map_shape_not_extended" => let shape = if recorded.is_exact() { None } else { shape });
+        if let Some(shape) = shape.filter(|shape| resets_shape || *shape != recorded) {
+            self.has_new_shape = true;
+            new_records.extend(record::shape_entries(self.rows.name(), self.rows.id(), version, &shape));
+        }
         Ok(new_records)
     }
 
@@ -211,12 +249,21 @@ impl<'a, E: Env> LockedMap<'a, E> {
             match self.db.write(batch) {
                 Ok(_) => self.catalog.start_flush(),
                 Err(error) if !self.is_recorded => return Err(error),
+                Err(cause) if self.has_new_shape => self.write_error = Some(self.unrecorded_schema(&cause)),
                 Err(_) => {}
             }
         }
         self.is_recorded = true;
         let _ = self.record_version();
         Ok(())
+    }
+
+    fn unrecorded_schema(&self, cause: &Error) -> Error {
+        let message = format!(
+            "map {:?} takes no values, because its schema could not be recorded: {cause}; fix that, and open the map again",
+            self.types.name
+        );
+        Error::new(cause.kind().clone(), message)
     }
 
     /// Makes the MANIFEST agree with the catalog about the version, which release 0.4.0 changed without it.
@@ -237,79 +284,32 @@ impl<'a, E: Env> LockedMap<'a, E> {
     pub(super) fn into_opened(mut self, indexes: Option<IndexSet<Keyspace<E>>>) -> OpenedMap<E> {
         let name = self.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| self.rows.name().into());
         self.handles.name = Some(Arc::downgrade(&name));
-        let record_rows = self.guard.is_some().then(|| {
-            let rows = AssertUnwindSafe(self.rows.clone());
-            Arc::new(move || record_pending(&rows, &rows.lock_map_handles())) as Arc<RecordRows>
-        });
-        let context =
-            MapContext { name, shape: self.guard.take(), record_rows: record_rows.as_ref().map(Arc::downgrade) };
-        OpenedMap { context: Arc::new(context), rows: self.rows.clone(), indexes, record_rows }
+        let specs = indexes.as_ref().map_or(&[][..], |set| &set.schema.specs);
+        self.handles.indexes = specs.iter().map(|spec| spec.source).collect();
+        let context = MapContext { name, write_error: self.write_error.take(), ..self.types.context() };
+        OpenedMap { context: Arc::new(context), rows: self.rows.clone(), indexes }
     }
 
-    /// Fails if the map has live handles, and otherwise shuts out all writers, and older snapshots.
-    pub(super) fn make_exclusive(&mut self, action: &str) -> Result<()> {
-        if self.handles.name.as_ref().is_some_and(|name| name.strong_count() > 0) {
+    pub(super) fn is_in_use(&self) -> bool {
+        self.handles.name.as_ref().is_some_and(|name| name.strong_count() > 0)
+    }
+
+    fn check_unused(&self, action: &str) -> Result<()> {
+        if self.is_in_use() {
             return Err(Error::invalid_argument(format_args!(
                 "cannot {action} map {:?} while it is in use; drop its handles, iterators and watches first",
                 self.types.name
             )));
         }
+        Ok(())
+    }
+
+    /// Fails if the map has live handles, and otherwise shuts out all writers, and older snapshots.
+    pub(super) fn make_exclusive(&mut self, action: &str) -> Result<()> {
+        self.check_unused(action)?;
         if self.fence.is_none() {
             self.fence = Some(self.rows.fence()?);
         }
         Ok(())
-    }
-
-    /// Compares the stored values with `shape`, and keeps the guard for the handle. Returns a changed record.
-    fn guard_rows(&mut self, shape: Option<&'static Shape>, is_strict: bool, may_decode: bool) -> Result<NewRecords> {
-        let version = self.record.version;
-        self.guard = None;
-        let Some(shape) = shape else { return Ok(Vec::new()) };
-        if may_decode {
-            record_pending(self.rows, &self.handles);
-        }
-        self.guard = guards(&self.handles).find(|guard| guard.is_for(shape, version, is_strict));
-        if self.guard.is_some() {
-            return Ok(Vec::new());
-        }
-
-        let guard = Arc::new(ShapeGuard::new(self.rows.name(), version, shape, is_strict));
-        let must_wait = !is_strict && guards(&self.handles).any(|other| other.is_pending());
-        let recorded = must_wait.then(|| read_shape(&guard, self.rows)).transpose()?;
-        let changed = if let Some(recorded) = recorded.filter(|recorded| recorded.is_partial) {
-            // The rows belong to the type that has opened the map first.
-            guard.postpone(recorded)
-        } else {
-            open_guard(&guard, self.rows, &|| scan(self.rows.iter_with_unsynced()), &self.handles, may_decode)?
-        };
-        if let Some(graph) = &changed {
-            for other in guards(&self.handles) {
-                other.reset(graph);
-            }
-        }
-        adopt_guard(&mut self.handles, Arc::clone(&guard));
-        self.guard = Some(guard);
-        let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
-        Ok(changed.into_iter().concat_map(entries).collect())
-    }
-
-    /// Deletes the shape records, and drops the guards that rely on them.
-    pub(super) fn forget_shape(&mut self) -> Result<()> {
-        for guard in guards(&self.handles) {
-            guard.reset(&ShapeGraph::default());
-        }
-        self.handles.guards.clear();
-
-        let mut batch = WriteBatch::new();
-        batch.delete_in(&self.catalog, record::shape_key(self.rows.name(), self.record.version));
-        batch.delete_in(&self.catalog, record::legacy_shapes_key(self.rows.name(), self.record.version));
-        self.db.write(batch).map(drop)
-    }
-}
-
-pub(super) fn adopt_guard(handles: &mut MapHandles, guard: Arc<ShapeGuard>) {
-    handles.guards.push(guard as _);
-    for guard in guards(handles) {
-        guard.set_guard_count(handles.guards.len());
     }
 }

@@ -6,6 +6,8 @@
 //! | (name, `"layout"`) | see [`layout`](super::layout) |
 //! | (name, `"shape v<version>"`, `"layout"`) | a byte string with the [shape](super::shape) of the values |
 //! | (name, `"shapes v<version>"`, `"layout"`) | byte strings, each a shape that release 0.4.0 has recorded |
+//! | (name, `"filled from <map>"`, `"layout"`) | nothing: the map has had its copy from one that stays as it is |
+//! | (name, `"verified"`, `"layout"`) | a `u64` that identifies the last build to have verified the indexes, or 0 |
 //! | (name, `"rollback"`, `"layout"`) | the ID of the last rollback that the [sequence](super::sequence) has skipped |
 //! | (name, `"progress"`, `"layout"`) | the codec ID that an unfinished job of release 0.4.0 wrote, and its last key |
 //!
@@ -24,8 +26,8 @@
 //! or `copying`.
 
 use super::format::decode_exact;
-use super::shape::{ShapeGraph, StoredShapes};
-use super::{EncodeKey, Key, KeyWriter, MapMismatch};
+use super::shape::{Shape, StoredShapes};
+use super::{EncodeKey, Key, KeyWriter};
 use crate::base::{Error, ErrorKind, Result};
 use crate::lsm::Readable;
 
@@ -117,15 +119,13 @@ impl MapRecord {
             MapPhase::MigratingTo(version) => {
                 format!("is partly migrated from version {} to {version}; run that `migrate` again", self.version)
             }
-            MapPhase::MovingTo(other) => format!("is partly copied to {other:?}; run that `copy_map` again"),
-            MapPhase::CopyingFrom(other) => format!("is partly copied from {other:?}; run that `copy_map` again"),
+            MapPhase::MovingTo(other) => format!("is partly moved to {other:?}; finish that with `move_from`"),
+            MapPhase::CopyingFrom(other) => format!("is partly moved from {other:?}; finish that with `move_from`"),
             MapPhase::MovedTo(other) => {
-                format!("has moved to {other:?}; open that map, or free this name with `drop_keyspace`")
+                format!("has moved to {other:?}; open that map, or free this name with `drop_map`")
             }
         };
-        let has_moved = matches!(self.phase, MapPhase::MovedTo(_));
-        let mismatch = if has_moved { MapMismatch::Moved } else { MapMismatch::Unfinished };
-        Err(Error::mismatch(mismatch, format_args!("map {name:?} {problem}")))
+        Err(Error::invalid_argument(format_args!("map {name:?} {problem}")))
     }
 }
 
@@ -143,6 +143,14 @@ pub(super) fn shape_key(name: &str, version: u32) -> KeyWriter {
 
 pub(super) fn legacy_shapes_key(name: &str, version: u32) -> KeyWriter {
     secondary_key(name, &format!("shapes v{version}"))
+}
+
+pub(super) fn fill_key(name: &str, source: &str) -> KeyWriter {
+    secondary_key(name, &format!("filled from {source}"))
+}
+
+pub(super) fn stamp_key(name: &str) -> KeyWriter {
+    secondary_key(name, "verified")
 }
 
 pub(super) fn progress_key(name: &str) -> KeyWriter {
@@ -170,10 +178,10 @@ pub(super) fn read_shapes(catalog: &impl Readable, name: &str, id: u32, version:
     Ok(StoredShapes { graph, legacy })
 }
 
-/// Returns the records that store `graph`, and leave no legacy shapes.
-pub(super) fn shape_entries(name: &str, id: u32, version: u32, graph: &ShapeGraph) -> [(KeyWriter, KeyWriter); 2] {
-    let graph = KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph.encode()));
-    [(shape_key(name, version), graph), (legacy_shapes_key(name, version), KeyWriter::of(&id))]
+/// Returns the records that store `shape`, and leave no legacy shapes.
+pub(super) fn shape_entries(name: &str, id: u32, version: u32, shape: &Shape) -> [(KeyWriter, KeyWriter); 2] {
+    let shape = KeyWriter::of::<(u32, Vec<u8>)>(&(id, shape.encode()));
+    [(shape_key(name, version), shape), (legacy_shapes_key(name, version), KeyWriter::of(&id))]
 }
 
 /// The content of a legacy shapes record. It extends to the end of the record.
@@ -205,9 +213,16 @@ impl Key for EncodedShapes {
 /// Returns the content of the record at `key`, if it belongs to the keyspace `id`.
 pub(super) fn read<T: Key>(catalog: &impl Readable, key: &KeyWriter, id: u32) -> Result<Option<T>> {
     let Some(value) = catalog.get(key)? else { return Ok(None) };
-    let (owner, content) = decode_exact::<(u32, T)>(&value).ok_or_else(|| {
+    decode(&value, id).map_err(|InvalidRecord| {
         let key = key.as_ref().escape_ascii();
         Error::new(ErrorKind::Decode, format!("the catalog record \"{key}\" is not a valid {}", T::format_id()))
-    })?;
+    })
+}
+
+pub(super) struct InvalidRecord;
+
+/// Like [`read`], for a value that has been read.
+pub(super) fn decode<T: Key>(value: &[u8], id: u32) -> Result<Option<T>, InvalidRecord> {
+    let (owner, content) = decode_exact::<(u32, T)>(value).ok_or(InvalidRecord)?;
     Ok((owner == id).then_some(content))
 }

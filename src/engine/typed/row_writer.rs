@@ -1,7 +1,7 @@
 //! [`RowWriter`]: the writes that need a transaction, because of a condition, the old row's expiry or an index.
 
 use super::index::{IndexSet, RowBounds};
-use super::{Codec, Key, KeyWriter, MapContext, PreparedValue, decode_value};
+use super::{Codec, Key, KeyWriter, MapContext, decode_value};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Keyspace, Lifetime, Transaction};
@@ -24,7 +24,7 @@ pub(super) type RowState<'a> = Option<(&'a [u8], Lifetime)>;
 enum RowChange<'a> {
     Keep,
     Delete,
-    Put(Cow<'a, PreparedValue>, Lifetime),
+    Put(Cow<'a, [u8]>, Lifetime),
 }
 
 type Decide<'a, 'v> = &'a mut dyn FnMut(RowState<'_>) -> Result<RowChange<'v>>;
@@ -41,7 +41,7 @@ pub(crate) fn row_bounds<T: AsRef<[u8]>>(range: impl RangeBounds<T>) -> RowBound
 }
 
 impl<E: Env> RowWriter<'_, E> {
-    pub(crate) fn put(self, key: &KeyWriter, value: &PreparedValue, lifetime: Lifetime) -> Result<()> {
+    pub(crate) fn put(self, key: &KeyWriter, value: &[u8], lifetime: Lifetime) -> Result<()> {
         self.write(key.as_ref(), OldRow::Ignored, &mut |_| Ok(RowChange::Put(Cow::Borrowed(value), lifetime))).map(drop)
     }
 
@@ -49,7 +49,7 @@ impl<E: Env> RowWriter<'_, E> {
         self.write(key.as_ref(), OldRow::Ignored, &mut |_| Ok(RowChange::Delete)).map(drop)
     }
 
-    pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &PreparedValue) -> Result<bool> {
+    pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &[u8]) -> Result<bool> {
         self.write(key.as_ref(), OldRow::Read, &mut |old| {
             Ok(if old.is_some() { RowChange::Keep } else { RowChange::Put(Cow::Borrowed(value), Lifetime::Forever) })
         })
@@ -68,7 +68,7 @@ impl<E: Env> RowWriter<'_, E> {
             updated = update(old.map(|(value, _)| decode_value::<K, V, C>(context, key, value)).transpose()?);
             let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
             Ok(match &updated {
-                Some(value) => RowChange::Put(Cow::Owned(context.prepare::<V, C>(value)?), lifetime),
+                Some(value) => RowChange::Put(Cow::Owned(context.encode::<V, C>(value)?), lifetime),
                 None if old.is_some() => RowChange::Delete,
                 None => RowChange::Keep,
             })
@@ -85,7 +85,7 @@ impl<E: Env> RowWriter<'_, E> {
     /// Returns true if the row was written.
     #[inline(never)]
     fn write(self, key: &[u8], old_row: OldRow, decide: Decide<'_, '_>) -> Result<bool> {
-        let RowWriter { context, rows, indexes, .. } = self;
+        let RowWriter { rows, indexes, .. } = self;
         self.run(&mut |transaction| {
             let old = if old_row == OldRow::Read { transaction.get_with_lifetime(rows, key)? } else { None };
             let old = old.as_ref().map(|(value, lifetime)| (&**value, *lifetime));
@@ -93,10 +93,7 @@ impl<E: Env> RowWriter<'_, E> {
             let new = match &change {
                 RowChange::Keep => return Ok(false),
                 RowChange::Delete => None,
-                RowChange::Put(value, lifetime) => {
-                    context.record_shape(rows, value)?;
-                    Some((&*value.bytes, *lifetime))
-                }
+                RowChange::Put(value, lifetime) => Some((&**value, *lifetime)),
             };
             planted!(rows.engine().env(), "map_update_drops_expiry" => let new = match new {
                 Some((value, Lifetime::Until(_))) => Some((value, Lifetime::Forever)),
@@ -117,10 +114,7 @@ impl<E: Env> RowWriter<'_, E> {
     /// After an error, the transaction has none of the writes of `body`.
     fn run(self, body: &mut dyn FnMut(&mut Transaction<E>) -> Result<bool>) -> Result<bool> {
         match self.transaction {
-            Some(transaction) => {
-                transaction.typed_writes.hold(self.context.begin_write());
-                transaction.atomically(body)
-            }
+            Some(transaction) => transaction.atomically(body),
             None => self.rows.engine().try_transact(body),
         }
     }

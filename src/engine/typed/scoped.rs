@@ -4,40 +4,58 @@ use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, 
 use super::{RowWriter, prefix_range};
 use crate::base::Result;
 use crate::env::Env;
-use crate::lsm::{Scoped, Snapshot, Transaction, WriteBatch};
+use crate::lsm::{Keyspace, Scoped, Sealed, Snapshot, Transaction, WriteBatch};
 use std::sync::Arc;
 use std::time::Duration;
 
-impl<K, V, C, E: Env> Map<K, V, C, E> {
-    fn within<S>(&self, scope: S) -> MapView<K, V, C, Scoped<'_, S, E>> {
-        MapView::new(Arc::clone(&self.context), Scoped { scope, keyspace: &self.raw })
+/// What a [`Map`] or an [`IndexedMap`](super::IndexedMap) reads through, so that snapshots and transactions take both.
+///
+/// This trait is sealed.
+pub trait MapRows<E: Env>: Sealed {
+    /// What it reads through within the snapshot or transaction `S`.
+    type Within<'a, S>
+    where
+        Self: 'a;
+
+    #[doc(hidden)]
+    fn within<S>(&self, scope: S) -> Self::Within<'_, S>;
+}
+
+impl<E: Env> MapRows<E> for Keyspace<E> {
+    type Within<'a, S> = Scoped<'a, S, E>;
+
+    fn within<S>(&self, scope: S) -> Scoped<'_, S, E> {
+        Scoped { scope, keyspace: self }
+    }
+}
+
+impl<K, V, C, R> MapView<K, V, C, R> {
+    fn within<S, E: Env>(&self, scope: S) -> MapView<K, V, C, R::Within<'_, S>>
+    where
+        R: MapRows<E>,
+    {
+        MapView::new(Arc::clone(&self.context), self.raw.within(scope))
     }
 }
 
 impl<E: Env> Snapshot<E> {
-    /// Returns `map` as it was when the snapshot was taken.
-    pub fn map<'a, K: 'a, V: 'a, C: 'a>(
+    /// Returns `map` and any indexes as they were when the snapshot was taken.
+    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows<E> + 'a>(
         &'a self,
-        map: &'a impl AsRef<Map<K, V, C, E>>,
-    ) -> MapView<K, V, C, Scoped<'a, &'a Self, E>> {
+        map: &'a impl AsRef<MapView<K, V, C, R>>,
+    ) -> MapView<K, V, C, R::Within<'a, &'a Self>> {
         map.as_ref().within(self)
     }
 }
 
 impl<E: Env> Transaction<E> {
-    /// Returns a view that reads and writes a [`Map`] or [`AsyncMap`](crate::AsyncMap) as part of this transaction.
-    pub fn map<'a, K: 'a, V: 'a, C: 'a>(
+    /// Returns a view that reads and writes any map as part of this transaction, whether it is indexed, async or neither.
+    ///
+    /// The view borrows the transaction, but its iterators do not, so you can read or write any map during a scan.
+    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows<E> + 'a>(
         &'a mut self,
-        map: &'a impl AsRef<Map<K, V, C, E>>,
-    ) -> MapView<K, V, C, Scoped<'a, &'a mut Self, E>> {
-        map.as_ref().within(self)
-    }
-
-    /// Like [`map`](Self::map), but only for reading, so that views of several maps can exist at once.
-    pub fn view<'a, K: 'a, V: 'a, C: 'a>(
-        &'a self,
-        map: &'a impl AsRef<Map<K, V, C, E>>,
-    ) -> MapView<K, V, C, Scoped<'a, &'a Self, E>> {
+        map: &'a impl AsRef<MapView<K, V, C, R>>,
+    ) -> MapView<K, V, C, R::Within<'a, &'a mut Self>> {
         map.as_ref().within(self)
     }
 }
@@ -65,8 +83,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.raw.scope.typed_writes.hold(self.context.begin_write());
-        let value = self.context.encode(self.raw.keyspace, value)?;
+        let value = self.context.encode(value)?;
         self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value)
     }
 
@@ -77,8 +94,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw.scope.typed_writes.hold(self.context.begin_write());
-        let value = self.context.encode(self.raw.keyspace, value)?;
+        let value = self.context.encode(value)?;
         self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl)
     }
 
@@ -88,7 +104,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = self.context.prepare(value)?;
+        let value = self.context.encode(value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 
@@ -127,8 +143,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch, E>> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.raw.scope.typed_writes.hold(self.context.begin_write());
-        let value = self.context.encode(self.raw.keyspace, value)?;
+        let value = self.context.encode(value)?;
         self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value);
         self.raw.scope.accepted()
     }
@@ -140,8 +155,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw.scope.typed_writes.hold(self.context.begin_write());
-        let value = self.context.encode(self.raw.keyspace, value)?;
+        let value = self.context.encode(value)?;
         self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl);
         self.raw.scope.accepted()
     }

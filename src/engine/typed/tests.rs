@@ -222,11 +222,11 @@ fn try_transact_retries_a_deadlock_that_the_closure_hides() {
 #[cfg(all(feature = "serde-json", feature = "postcard"))]
 #[test]
 fn json_values_can_gain_fields_and_postcard_detects_lost_ones() {
-    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    #[derive(Debug, serde::Serialize, serde::Deserialize, postcard_schema::Schema)]
     struct User {
         age: u8,
     }
-    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize, postcard_schema::Schema)]
     struct Account {
         age: u8,
         #[serde(default)]
@@ -242,8 +242,7 @@ fn json_values_can_gain_fields_and_postcard_detects_lost_ones() {
     let accounts = db.map(MapDef::<u8, Account, Postcard>::new("postcard")).unwrap();
     accounts.put(&1, &account).unwrap();
     assert_eq!(accounts.get(&1).unwrap(), Some(account));
-    let users = db.map(MapDef::<u8, User, Postcard>::new("postcard")).unwrap();
-    assert_eq!(users.get(&1).unwrap_err().kind(), &ErrorKind::Decode);
+    db.map(MapDef::<u8, User, Postcard>::new("postcard")).unwrap_err();
 }
 
 #[cfg(feature = "serde-json")]

@@ -1,6 +1,7 @@
 //! What the `aidb` CLI needs to export and import a map without knowing its Rust types.
 
 use super::record::{self, EncodedShapes, MapRecord};
+use super::shape::Shape;
 pub use super::shape::StoredShapes;
 use super::upgrade::MapSwitch;
 use super::{Codec, Key, KeyWriter, Plain};
@@ -54,21 +55,19 @@ impl MapFormats {
         self.check_ready(name)?;
         let [own, other] = [self, source].map(|formats| MapRecord { indexes: None, ..formats.record() });
         let has_other_layout = self.is_terminated.unwrap_or(false) != source.is_terminated.unwrap_or(false);
-        let (shape, source_shape) = (self.shapes.decode()?.graph, source.shapes.decode()?.graph);
+        let shape = combined_shape(self.shapes.decode()?, source.shapes.decode()?);
         let difference = if own != other {
             format!(
                 "`{}` keys and `{}` values, but the input has `{}` and `{}`",
                 self.keys, self.values, source.keys, source.values
             )
-        } else if has_other_layout || shape.conflicts_with(&source_shape) {
-            "another value type than the input".into()
-        } else {
-            if shape.is_empty() {
-                self.shapes = source.shapes.clone();
-            } else if shape != source_shape {
-                self.shapes = StoredShapes { graph: Some(shape.union(&source_shape).encode()), legacy: Vec::new() };
+        } else if let (Ok(shape), false) = (shape, has_other_layout) {
+            if let Some(shape) = shape {
+                self.shapes = StoredShapes { graph: Some(shape.encode()), legacy: Vec::new() };
             }
             return Ok(());
+        } else {
+            "another value type than the input".into()
         };
         Err(Error::invalid_argument(format_args!(
             "map {name:?} has {difference}; import into a new database, and let the application upgrade that"
@@ -87,6 +86,20 @@ impl MapFormats {
 
     pub(super) fn record(&self) -> MapRecord {
         MapRecord::parse(&self.keys, &self.values)
+    }
+}
+
+/// Returns the shape of a map after rows of the shape `source` have been added, unless it stays the same.
+fn combined_shape(own: Shape, source: Shape) -> Result<Option<Shape>, String> {
+    match (own.is_exact(), source.is_exact()) {
+        (true, true) => {
+            source.extended_by(&own).map(|both| both.or(Some(source.clone()))).or_else(|_| own.extended_by(&source))
+        }
+        (true, false) => source.check_agrees(&own).map(|()| None),
+        // The rows have yet to be adopted, which then also checks the new ones.
+        (false, true) => own.check_agrees(&source).map(|()| Some(source.into_approximate())),
+        (false, false) if own.is_empty() => Ok(Some(source)),
+        (false, false) => source.check_agrees(&own).map(|()| None),
     }
 }
 
@@ -141,7 +154,7 @@ impl<'a> MapImport<'a> {
             let shapes = KeyWriter::of(&(rows.id, EncodedShapes(formats.shapes.legacy.clone())));
             switch.put_records([(record::legacy_shapes_key(name, main.version), shapes)]);
         } else if formats.shapes.graph.is_some() {
-            switch.put_records(record::shape_entries(name, rows.id, main.version, &formats.shapes.decode()?.graph));
+            switch.put_records(record::shape_entries(name, rows.id, main.version, &formats.shapes.decode()?));
         }
         Ok(MapImport {
             db,

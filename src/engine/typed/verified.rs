@@ -1,14 +1,13 @@
 //! The [`Verified`] codec.
 
-use super::fingerprint::Fingerprint;
-use super::shape::{EmittedParts, Shape};
+use super::shape::DeclaredShape;
 use super::{Codec, CodecError};
 use std::marker::PhantomData;
 
 /// The codec `C`, with a check that each value reads back equal by `==`.
 ///
-/// `Json` and `Postcard` [answer only for the format](super#checked-writes). This wrapper also catches what the type
-/// itself changes, such as a skipped field, a rounded timestamp, or an untagged variant that reads back as another one.
+/// `Json` and `Postcard` answer only for the format. This wrapper also catches what the type itself changes, such as a
+/// skipped field, a rounded timestamp, or an untagged variant that reads back as another one with the same fields.
 /// It decodes every value that is written, and rejects any that is not equal to itself, such as NaN. The stored format
 /// is that of `C`, so an existing map can be opened either way.
 ///
@@ -43,22 +42,16 @@ impl<V: PartialEq, C: Codec<V>> Codec<V> for Verified<C> {
         compare::<V, C>(value, &out[start..])
     }
 
-    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
-        let start = out.len();
-        let fingerprint = C::encode_with_fingerprint(value, out)?;
-        compare::<V, C>(value, &out[start..]).map(|()| fingerprint)
-    }
-
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
         C::decode(bytes)
     }
 
-    fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
-        C::value_shape(is_versioned)
+    fn decode_without(bytes: &[u8], removed_fields: &[&str]) -> Result<V, CodecError> {
+        C::decode_without(bytes, removed_fields)
     }
 
-    fn emitted_parts(value: &V) -> Option<EmittedParts> {
-        C::emitted_parts(value)
+    fn shape() -> DeclaredShape {
+        C::shape()
     }
 }
 

@@ -1,6 +1,5 @@
 //! [`MapView`], and the reads that all kinds of views share.
 
-use super::context::RecordRows;
 use super::{
     Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapContext, MapIter, decode_value, encode_prefixes,
     prefix_range,
@@ -28,14 +27,12 @@ pub(super) type Types<K, V, C> = PhantomData<fn() -> (K, V, C)>;
 pub struct MapView<K, V, C, S> {
     pub(crate) context: Arc<MapContext>,
     pub(super) raw: S,
-    /// Keeps the function alive that the context refers to.
-    pub(super) record_rows: Option<Arc<RecordRows>>,
     types: Types<K, V, C>,
 }
 
 impl<K, V, C, S> MapView<K, V, C, S> {
     pub(crate) fn new(context: Arc<MapContext>, raw: S) -> Self {
-        MapView { context, raw, record_rows: None, types: PhantomData }
+        MapView { context, raw, types: PhantomData }
     }
 
     /// Returns the name of the map.
@@ -119,6 +116,11 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
         self.iter().next_back().transpose()
     }
 
+    /// Counts the entries. It reads every key, so for a large map consider [`approximate_len`](Self::approximate_len).
+    pub fn len(&self) -> Result<u64> {
+        self.raw.iter().without_caching().count_entries()
+    }
+
     /// Returns true if the map has no entries.
     pub fn is_empty(&self) -> Result<bool> {
         Ok(self.raw.iter().keys().next().transpose()?.is_none())
@@ -127,7 +129,13 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
 
 impl<K, V, C, S: Clone> Clone for MapView<K, V, C, S> {
     fn clone(&self) -> Self {
-        MapView { record_rows: self.record_rows.clone(), ..MapView::new(Arc::clone(&self.context), self.raw.clone()) }
+        MapView::new(Arc::clone(&self.context), self.raw.clone())
+    }
+}
+
+impl<K, V, C, S> AsRef<Self> for MapView<K, V, C, S> {
+    fn as_ref(&self) -> &Self {
+        self
     }
 }
 

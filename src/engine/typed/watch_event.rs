@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 /// A committed change, from [`Map::watch`](super::Map::watch) or [`Keyspace::watch`](crate::Keyspace::watch).
 ///
-/// Events omit the previous value. Expiry, compaction filters and writes that are overwritten within a transaction
-/// produce no event.
+/// Events omit the previous value. Compaction filters and writes that are overwritten within a transaction produce no
+/// event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent<K = Vec<u8>, V = Value> {
     /// The key was set, possibly to the same value.
@@ -20,10 +20,10 @@ pub enum WatchEvent<K = Vec<u8>, V = Value> {
         key: K,
         /// The new value.
         value: V,
-        /// When the value expires, if it has a time to live. The expiry itself produces no event.
+        /// When the value expires, if it has a time to live.
         expires_at: Option<SystemTime>,
     },
-    /// The key was deleted, whether it existed or not.
+    /// The key was deleted, whether it existed or not, or its value has expired.
     Delete {
         /// The key.
         key: K,
@@ -123,6 +123,7 @@ impl<K, V> EventDecoder<K, V> {
     pub(crate) fn decode(&self, delivery: Delivery<'_>) -> Option<Result<WatchEvent<K, V>>> {
         match delivery {
             Delivery::Operation(operation) => Some(self.decode_operation(&operation)),
+            Delivery::Expired(key) => Some((self.key)(&self.map, &key).map(|key| WatchEvent::Delete { key })),
             Delivery::Lagged => Some(Ok(WatchEvent::Lagged)),
             Delivery::Failed(error) => Some(Err(error)),
             Delivery::Finished => None,
@@ -131,14 +132,14 @@ impl<K, V> EventDecoder<K, V> {
 
     #[inline]
     fn decode_operation(&self, operation: &CapturedOperation<'_>) -> Result<WatchEvent<K, V>> {
-        let CapturedOperation { kind, key, value, expiry } = *operation;
+        let CapturedOperation { kind, key, value, wall_expiry, .. } = *operation;
         let typed_key = || (self.key)(&self.map, key);
         let put = |expires_at| {
             Ok(WatchEvent::Put { key: typed_key()?, value: (self.value)(&self.map, key, value)?, expires_at })
         };
         match kind {
             ValueKind::Put => put(None),
-            ValueKind::PutTtl => put(SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(expiry))),
+            ValueKind::PutTtl => put(SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(wall_expiry))),
             ValueKind::Delete => Ok(WatchEvent::Delete { key: typed_key()? }),
             ValueKind::RangeDelete => {
                 let range = DeletedRange::new(key.to_vec(), value.to_vec(), self.encode);

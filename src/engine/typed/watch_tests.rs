@@ -1,7 +1,8 @@
 //! Tests watches on real threads. The simulator adds crashes, failed syncs and arbitrary schedules.
 #![cfg(not(loom))]
 
-use crate::{DB, Durability, ErrorKind, Map, MapDef, Options, WatchEvent, Watcher, WriteBatch};
+use crate::log::test_env::TestEnv;
+use crate::{DB, Durability, Engine, ErrorKind, Map, MapDef, Options, WatchEvent, Watcher, WriteBatch};
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::{Duration, UNIX_EPOCH};
@@ -53,6 +54,53 @@ fn events_follow_the_snapshot_and_stay_within_the_range() {
     let Some(Ok(WatchEvent::Put { value, expires_at, .. })) = watcher.next() else { panic!("expected a put") };
     let ttl = expires_at.unwrap().duration_since(UNIX_EPOCH + Duration::from_micros(db.clock())).unwrap();
     assert_eq!((&*value, ttl.as_secs() / 1000), ("brief", 1000));
+}
+
+#[test]
+fn an_expiry_is_a_deletion_in_its_place_among_the_commits() {
+    const SECOND: Duration = Duration::from_secs(1);
+    let env = TestEnv::below();
+    env.set_wall(1 << 50);
+    let db = Engine::open_in(env.clone(), "db", Options::default()).unwrap();
+    let names = db.map(NAMES).unwrap();
+    for key in 1..=7 {
+        names.put_with_ttl(&key, "old", SECOND).unwrap();
+    }
+    let (_, mut watcher) = names.watch(..7).unwrap();
+    let mut changes = || {
+        let describe = |event| match event {
+            WatchEvent::Put { key, .. } => format!("+{key}"),
+            WatchEvent::Delete { key } => format!("-{key}"),
+            _ => "range".into(),
+        };
+        Vec::from_iter(std::iter::from_fn(|| watcher.next_within(Duration::ZERO)).map(Result::unwrap).map(describe))
+    };
+
+    names.put(&1, "kept").unwrap();
+    names.put_with_ttl(&2, "extended", 3 * SECOND).unwrap();
+    names.delete(&3).unwrap();
+    names.delete_range(4..5).unwrap();
+    env.advance(2_000_000_000);
+    names.put(&5, "new").unwrap();
+    assert_eq!(changes(), ["+1", "+2", "-3", "range", "-5", "-6", "+5"]);
+    env.advance(2_000_000_000);
+    assert_eq!(changes(), ["-2"]);
+}
+
+#[tokio::test]
+async fn an_expiry_wakes_the_watchers_that_wait() {
+    let db = DB::builder_in_memory().open_async().await.unwrap();
+    let names = db.map(NAMES).await.unwrap();
+    names.put_with_ttl(&1, "late", Duration::from_secs(3600)).await.unwrap();
+    let (_, mut stream) = names.watch(..).await.unwrap();
+    let (_, blocking) = names.as_ref().watch(..).unwrap();
+    assert!(pin!(stream.next()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+
+    names.put_with_ttl(&2, "soon", Duration::from_millis(30)).await.unwrap();
+    let blocking = std::thread::spawn(|| blocking.take(2).last());
+    stream.next().await.unwrap().unwrap();
+    assert_eq!(stream.next().await.unwrap().unwrap(), WatchEvent::Delete { key: 2 });
+    assert_eq!(blocking.join().unwrap().unwrap().unwrap(), WatchEvent::Delete { key: 2 });
 }
 
 #[test]

@@ -20,6 +20,9 @@ const BURST_DELAY: Duration = Duration::from_micros(500);
 ///
 /// It never blocks a writer, and does not keep the database open. `docs/library/schemas.md` is the guide.
 ///
+/// A value that expires is yielded as a [`Delete`](WatchEvent::Delete). For that, the watcher keeps the watched keys that
+/// have a time to live in memory. Once the database has had any such value, starting a watch scans the keys in its range.
+///
 /// # Errors
 /// It continues after an entry that does not [decode](crate::ErrorKind::Decode). Any other error is its last item, and
 /// follows the changes that came before it:
@@ -49,7 +52,8 @@ impl<K, V, E: Env> Watcher<K, V, E> {
         decoder: EventDecoder<K, V>,
     ) -> Started<K, V, E> {
         let bounds = Bounds::from_range::<&[u8]>(&range.byte_bounds());
-        let (snapshot, subscription) = keyspace.subscribe(bounds)?.make_durable()?;
+        let (snapshot, mut subscription) = keyspace.subscribe(bounds.clone())?.make_durable()?;
+        snapshot.announce_expiries(bounds, &mut subscription)?;
         let signal = Arc::new(Signal { is_set: Mutex::<E, _>::new(false), changed: Condvar::<E>::default() });
         let waker = Waker::from(Arc::clone(&signal));
         Ok((snapshot, Watcher { subscription, decoder, env: keyspace.env().clone(), signal, waker }))
@@ -61,11 +65,12 @@ impl<K, V, E: Env> Watcher<K, V, E> {
     }
 
     /// Returns true unless the last event's batch or transaction has more events, which can be read without waiting.
+    /// Values that expire at the same time count as a batch.
     pub fn ends_batch(&self) -> bool {
         self.subscription.ends_batch()
     }
 
-    /// Returns the [sequence number](crate::CommitInfo::seq) of the last event's commit, or at first of the snapshot.
+    /// Returns the [sequence number](crate::CommitInfo::seq) of the last commit yielded, or at first of the snapshot.
     pub fn seq(&self) -> SeqNum {
         self.subscription.seq()
     }

@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aidb::replicated::{Cluster, CommandDef, Data, MapEvent, QueryDef, Replicated, Txn};
-use aidb::typed::MapMismatch;
 use aidb::{DB, ErrorKind, Index, Json, MapDef, Options, Postcard, Release, Result, WriteBatch};
+use postcard_schema::Schema;
 use serde::{Deserialize, Serialize};
 
 use super::{Site, keys, refused, until};
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Schema)]
 struct Order {
     item: String,
     count: Option<u32>,
@@ -154,7 +154,7 @@ fn maps_and_untyped_keys_do_not_collide() {
 
 #[test]
 fn a_node_with_other_types_gets_an_error() {
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Debug, Serialize, Deserialize, Schema)]
     struct Signed {
         item: String,
         count: Option<i32>,
@@ -163,24 +163,37 @@ fn a_node_with_other_types_gets_an_error() {
     let site = Site::new(23);
     let nodes = site.three();
     let orders = nodes[0].map(ORDERS).unwrap();
-    let signed = nodes[1].map(SIGNED).unwrap();
+    refused(nodes[1].map(SIGNED), ErrorKind::InvalidArgument, "`value.count` has i32 in place of u32");
     orders.put(&1, &order(1000)).unwrap();
 
-    refused(signed.get(&1), ErrorKind::Decode, "written with another type");
-    refused(
-        signed.put(&2, &Signed { item: String::new(), count: Some(-1) }),
-        ErrorKind::InvalidArgument,
-        "another value type",
-    );
-    assert_eq!(nodes[2].map(SIGNED).unwrap_err().map_mismatch(), Some(MapMismatch::Types));
     let newer = nodes[2].map(ORDERS.version(3)).unwrap_err();
-    assert_eq!(newer.map_mismatch(), Some(MapMismatch::Version { stored: 2, declared: 3 }));
+    assert_eq!(*newer.kind(), ErrorKind::VersionMismatch { stored: 2, declared: 3 });
     refused(
         nodes[2].local().map(MapDef::<u32, Order, Json>::new("orders").version(2)),
         ErrorKind::InvalidArgument,
         "`u64` keys",
     );
     assert_eq!(orders.iter().count(), 1);
+}
+
+#[test]
+fn nodes_can_widen_a_type_one_by_one() {
+    fn counts<V>() -> MapDef<'static, u8, V, Postcard>
+    where
+        V: Serialize + serde::de::DeserializeOwned + Schema,
+    {
+        MapDef::new("counts")
+    }
+    let site = Site::new(33);
+    let nodes = site.three();
+    let old = nodes[0].map(counts::<u16>()).unwrap();
+    let new = nodes[1].map(counts::<u64>()).unwrap();
+    old.put(&1, &1000).unwrap();
+    new.put(&2, &(1 << 40)).unwrap();
+
+    assert_eq!((new.get(&1).unwrap(), new.len().unwrap()), (Some(1000), 2));
+    refused(nodes[2].map(counts::<u16>()).unwrap().get(&2), ErrorKind::Decode, "too large");
+    refused(nodes[2].map(counts::<u32>()), ErrorKind::InvalidArgument, "u32 in place of u64");
 }
 
 #[test]
@@ -204,28 +217,28 @@ fn a_rolling_upgrade_of_a_command_fails_clearly() {
         "no command",
     );
     refused(db.invoke(CommandDef::<u8, u64, Json>::new("place"), &1), ErrorKind::Decode, "has had no effect");
+    refused(db.invoke(place_gift, &gift), ErrorKind::Decode, "`is_gift`");
     assert!(db.map(ORDERS).unwrap().is_empty().unwrap());
 
-    assert_eq!(db.invoke(place_gift, &gift).unwrap(), Ok(1), "an unknown field is ignored");
     refused(db.invoke(CommandDef::<Order, String, Json>::new("place"), &order(1)), ErrorKind::Unknown, "has run");
-    assert_eq!(db.ask(TOTAL, "pear".into()).unwrap(), 2);
+    assert_eq!(db.ask(TOTAL, "pear".into()).unwrap(), 1);
 }
 
 #[test]
 fn a_postcard_command_checks_the_shapes_of_both_sides() {
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Debug, Serialize, Deserialize, Schema)]
     struct Transfer {
         from: u8,
         to: u8,
         note: Option<u8>,
     }
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Debug, Serialize, Deserialize, Schema)]
     struct Reordered {
         to: u8,
         from: u8,
         note: Option<u8>,
     }
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Debug, Serialize, Deserialize, Schema)]
     struct OtherNote {
         from: u8,
         to: u8,
@@ -244,8 +257,7 @@ fn a_postcard_command_checks_the_shapes_of_both_sides() {
     refused(reply, ErrorKind::Decode, "changed its position");
 
     let pay = |note| db.invoke(CommandDef::<_, u32, Postcard>::new("pay"), &OtherNote { from: 1, to: 2, note });
-    assert_eq!(pay(None).unwrap(), 2);
-    refused(pay(Some(4)), ErrorKind::Decode, "another type");
+    refused(pay(None), ErrorKind::Decode, "another type");
     refused(db.invoke(CommandDef::<_, i32, Postcard>::new("pay"), &transfer(None)), ErrorKind::Unknown, "another type");
 }
 
@@ -335,12 +347,12 @@ fn maps_move_into_a_cluster_and_out_again() {
     let db = local();
     db.put("untyped", "key").unwrap();
     db.map(STOCK).unwrap().put_with_ttl("pear", &5, HOUR).unwrap();
-    db.indexed(ORDERS).with(BY_ITEM).open().unwrap().put(&1, &order(1)).unwrap();
+    db.migrate(ORDERS).with(BY_ITEM).open().unwrap().put(&1, &order(1)).unwrap();
     db.close().unwrap();
 
     let open = || site.open(0, shop(site.alone()).bootstrap_from(site.path("local")));
     refused(open(), ErrorKind::InvalidArgument, "without(\"item\")");
-    local().indexed(ORDERS).without("item").open().unwrap();
+    local().migrate(ORDERS).without("item").open().unwrap();
     let node = open().unwrap();
     assert_eq!(node.invoke(PLACE, &order(2)).unwrap(), Ok(2));
     assert_eq!(keys(&node.snapshot().unwrap()), ["untyped"]);

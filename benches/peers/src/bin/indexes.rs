@@ -22,7 +22,7 @@ const BY_TEAM: Index<User, u32> = Index::new("team", |user| Some(user.team));
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, postcard_schema::Schema)]
 #[native_model(id = 1, version = 1)]
 #[native_db]
 struct User {
@@ -174,7 +174,7 @@ fn compare(name: &str, stores: &[&dyn UserStore], calls: u64, operation: fn(&dyn
 
 fn indexes(dir: &Path) -> Result {
     let declared_db = open(&dir.join("declared"))?;
-    let declared = declared_db.indexed(USERS).with(BY_EMAIL).with(BY_TEAM).open()?;
+    let declared = declared_db.migrate(USERS).with(BY_EMAIL).with(BY_TEAM).open()?;
     let db = open(&dir.join("by-hand"))?;
     let (emails, teams) = (db.map(MapDef::new("emails"))?, db.map(MapDef::new("teams"))?);
     let by_hand = ByHand { users: db.map(USERS)?, emails, teams, db };

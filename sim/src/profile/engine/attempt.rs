@@ -317,7 +317,7 @@ impl<'a> Attempt<'a> {
 
         let called = shared.tick();
         let value = match lock {
-            Lock::None => self.reader(part)?.get(key),
+            Lock::None => self.reader(part).get(key),
             Lock::Share => self.with_lock(key, Mode::Shared, |txn| part.space.get_locked(txn, key, lock)),
             Lock::Update => self.with_lock(key, Mode::Exclusive, |txn| part.space.get_locked(txn, key, lock)),
         };
@@ -342,7 +342,8 @@ impl<'a> Attempt<'a> {
     fn multi_get(&mut self, keys: &[KeyId]) -> Result<(), Aborted> {
         let part = self.caller.part_of(keys[0]);
         let keys = Vec::from_iter(keys.iter().copied().filter(|key| part.keys.contains(key) && !self.has_locked(*key)));
-        let values = self.reader(part)?.multi_get(&keys).map_err(|error| self.abort_reason("multi_get", &error))?;
+        let values = self.reader(part).multi_get(&keys);
+        let values = values.map_err(|error| self.abort_reason("multi_get", &error))?;
         for sight in self.caller.point_sights(&keys, values) {
             self.saw(sight);
         }
@@ -351,7 +352,7 @@ impl<'a> Attempt<'a> {
 
     /// Only the absence of a key can enter the history, so a present one is read as well.
     fn contains(&mut self, key: KeyId) -> Result<(), Aborted> {
-        let is_present = self.reader(self.caller.part_of(key))?.contains_key(key);
+        let is_present = self.reader(self.caller.part_of(key)).contains_key(key);
         if is_present.map_err(|error| self.abort_reason("contains_key", &error))? || self.has_locked(key) {
             return self.get(key, Lock::None).map(drop);
         }
@@ -362,19 +363,19 @@ impl<'a> Attempt<'a> {
     fn edge(&mut self, key: KeyId, back: bool) -> Result<(), Aborted> {
         let part = self.caller.part_of(key);
         self.accesses.unlocked_ranges.push(part.keys.clone());
-        let sight = self.caller.edge_sight(&*self.reader(part)?, part, back);
+        let sight = self.caller.edge_sight(&*self.reader(part), part, back);
         self.saw(sight.map_err(|error| self.abort_reason("first or last", &error))?.ok_or(Aborted::Failed)?);
         Ok(())
     }
 
-    fn reader(&self, part: &'a Part) -> Result<Box<dyn Reader + '_>, Aborted> {
-        let txn = self.txn.as_ref().expect("the transaction is active");
+    fn reader(&mut self, part: &'a Part) -> Box<dyn Reader + '_> {
+        let source = Source::Transaction(self.txn.as_mut().expect("the transaction is active"));
         // A locked row can be newer than the snapshot, and so than its index entries.
         let reader = match self.pessimistic || self.id.is_multiple_of(3) {
-            true => part.space.reader(Source::Transaction(txn)),
-            false => part.space.index_reader(Source::Transaction(txn)),
+            true => part.space.reader(source),
+            false => part.space.index_reader(source),
         };
-        reader.map_err(|error| self.abort_reason("a view", &error))
+        reader.expect("a view of a transaction reads nothing yet")
     }
 
     /// Scans the keys of `scan` that are in `part`, and returns the entries seen.
@@ -392,11 +393,9 @@ impl<'a> Attempt<'a> {
         });
 
         let scan = Scan { span, ..*scan };
-        let sights = {
-            let reader = self.reader(part)?;
-            let entries = reader.entries(&scan).map_err(|error| self.abort_reason("a scan", &error))?;
-            Walker { shared: self.shared, id: self.id, scan: &scan }.walk(entries)
-        };
+        let walker = Walker { shared: self.shared, id: self.id, scan: &scan };
+        let sights = self.reader(part).entries(&scan).map(|entries| walker.walk(entries));
+        let sights = sights.map_err(|error| self.abort_reason("a scan", &error))?;
         for sight in &sights {
             self.saw(sight.clone());
         }

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(super) enum Handle {
     Snapshot(Snapshot<SimEnv>),
     AsyncSnapshot(AsyncSnapshot<SimEnv>),
-    Transaction(Box<Transaction<SimEnv>>),
+    Transaction(Box<RefCell<Transaction<SimEnv>>>),
     ReadOnly(ReadOnly<SimEnv>),
     /// Cannot be refreshed.
     ReadOnlySnapshot(ReadOnly<SimEnv>),
@@ -93,7 +93,7 @@ impl Caller<'_> {
             (HandleKind::Transaction, _) => {
                 let called = self.shared.tick();
                 let txn = self.opened.engine.transaction(TransactionOptions::default());
-                self.held(called, Some(txn.seq().0), Handle::Transaction(Box::new(txn)))
+                self.held(called, Some(txn.seq().0), Handle::Transaction(Box::new(txn.into())))
             }
             (HandleKind::Cursor, _) if !self.workload().is_typed() => self.cursor(slot)?,
             (HandleKind::Snapshot | HandleKind::Cursor, _) => self.snapshot()?,
@@ -154,7 +154,7 @@ impl Caller<'_> {
                 self.open_read_only()?
             }
         };
-        if let Some(content) = self.opened.read_content_of(self.shared, Source::ReadOnly(&instance), false)? {
+        if let Some(content) = self.opened.read_content_of(self.shared, || Source::ReadOnly(&instance), false)? {
             self.shared.saw(view, [Sight { start: 0, end: self.keys().count(), found: content.into_iter().collect() }]);
         }
 

@@ -83,8 +83,15 @@ use std::path::Path;
 use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
-pub(crate) const LIBRARY_COVERAGE_POINTS: &[&str] =
-    &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "lsm.sort_spilled", "map.upgraded"];
+pub(crate) const LIBRARY_COVERAGE_POINTS: &[&str] = &[
+    "async.cancelled",
+    "async.transaction_retried",
+    "lsm.prefix_filtered",
+    "lsm.sort_spilled",
+    "map.saved_step_output",
+    "map.upgrade_restarted",
+    "map.upgraded",
+];
 
 /// A disk with less free space counts as small.
 const FREE_BYTES_MIN: u64 = 64 << 20;

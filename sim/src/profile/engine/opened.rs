@@ -119,7 +119,7 @@ impl Opened {
             if let Layout::Typed(codec) = workload.layout()
                 && had_data
             {
-                typed::check_catalog(env, shared, &engine, codec)?;
+                typed::check_catalog(shared, &engine, codec)?;
             }
             Opened::with_spaces(shared, engine.clone(), db.clone(), opening as u32)
         };
@@ -177,19 +177,20 @@ impl Opened {
     /// Reads every entry. Reports a violation and returns `None` if one is invalid.
     pub(super) fn read_content(&self, shared: &Shared, backward: bool) -> Result<Option<Content>> {
         // With one snapshot, all keyspaces evaluate expiry at the same time.
-        self.read_content_of(shared, Source::Snapshot(&self.engine.snapshot()), backward)
+        let snapshot = self.engine.snapshot();
+        self.read_content_of(shared, || Source::Snapshot(&snapshot), backward)
     }
 
-    pub(super) fn read_content_of(
+    pub(super) fn read_content_of<'a>(
         &self,
         shared: &Shared,
-        source: Source<'_>,
+        source: impl Fn() -> Source<'a>,
         backward: bool,
     ) -> Result<Option<Content>> {
         let mut content = Content::new();
         for (at, part) in self.spaces.all().iter().enumerate() {
             let scan = Scan::of(Span::all(shared.keys()), Walk::straight(backward ^ (at == 1)));
-            let reader = part.space.reader(source)?;
+            let reader = part.space.reader(source())?;
             let Some(found) = shared.read_once(reader.entries(&scan)?, scan.is_reversed())? else { return Ok(None) };
 
             let is_mirror = at == 1 && part.keys.start == 0;

@@ -144,7 +144,7 @@ impl Space for RawSpace {
             (Source::Latest, Some(keyspace)) => reader::<Keyspace<SimEnv>>(keyspace, keys),
             (Source::Snapshot(snapshot), None) => reader::<Snapshot<SimEnv>>(snapshot, keys),
             (Source::Snapshot(snapshot), Some(keyspace)) => reader::<Snapshot<SimEnv>>(snapshot.of(keyspace)?, keys),
-            (Source::Transaction(txn), None) => reader::<Transaction<SimEnv>>(txn, keys),
+            (Source::Transaction(txn), None) => reader::<Transaction<SimEnv>>(&*txn, keys),
             (Source::Transaction(txn), Some(keyspace)) => Box::new(KeyspaceInTransaction { txn, keyspace, keys }),
             (Source::ReadOnly(view), None) => reader::<ReadOnly<SimEnv>>(view, keys),
             (Source::ReadOnly(view), Some(keyspace)) => {

@@ -27,9 +27,8 @@ impl Caller<'_> {
             return self.move_held_cursor(cursor, keys, *view, &scan);
         }
 
-        let reader = self.reader(held, self.part_of(key))?;
-        let called = self.shared.tick();
-        let value = reader.get(key)?;
+        let (called, value) =
+            self.read(held, self.part_of(key), |reader| Ok((self.shared.tick(), reader.get(key)?)))?;
         self.saw(held, called, self.point_sights(&[key], vec![value]));
         Ok(())
     }
@@ -45,9 +44,7 @@ impl Caller<'_> {
 
         let part = self.part_of(keys.first().copied().unwrap_or(0));
         let keys = Vec::from_iter(keys.iter().copied().filter(|key| part.keys.contains(key)));
-        let reader = self.reader(held, part)?;
-        let called = self.shared.tick();
-        let values = reader.multi_get(&keys)?;
+        let (called, values) = self.read(held, part, |reader| Ok((self.shared.tick(), reader.multi_get(&keys)?)))?;
         self.shared.expect("the number of values from multi_get", values.len(), keys.len());
         self.saw(held, called, self.point_sights(&keys, values));
         Ok(())
@@ -62,14 +59,14 @@ impl Caller<'_> {
         let span = scan.span.resolve(self.keys());
         let part = self.part_of(span.start);
         let scan = Scan { span: span.within(part.keys.clone()), ..*scan };
-        let reader = self.reader(held, part)?;
-
-        let called = self.shared.tick();
-        let entries = reader.entries(&scan)?;
-        let view = self.view(held, called);
-        let sights = Walker { shared: self.shared, id: self.id, scan: &scan }.walk(entries);
-        self.shared.saw(view, sights.clone());
-        Ok(sights)
+        self.read(held, part, |reader| {
+            let called = self.shared.tick();
+            let entries = reader.entries(&scan)?;
+            let view = self.view(held, called);
+            let sights = Walker { shared: self.shared, id: self.id, scan: &scan }.walk(entries);
+            self.shared.saw(view, sights.clone());
+            Ok(sights)
+        })
     }
 
     /// Reads every keyspace through a new snapshot, and checks the total of the accounts.
@@ -117,14 +114,14 @@ impl Caller<'_> {
         }
 
         let Some(content) = content else { return Ok(()) };
-        let reader = self.reader(held, part)?;
-        for back in [false, true] {
-            let called = self.shared.tick();
-            let sight = self.edge_sight(&*reader, part, back)?;
-            self.saw(held, called, sight);
-        }
-
-        let mismatch = self.compare_presence(&*reader, whole, keys, &content, held)?;
+        let mismatch = self.read(held, part, |reader| {
+            for back in [false, true] {
+                let called = self.shared.tick();
+                let sight = self.edge_sight(reader, part, back)?;
+                self.saw(held, called, sight);
+            }
+            self.compare_presence(reader, whole, keys, &content, held)
+        })?;
         let is_idle = commits.is_some() && commits == self.settled_commits() && !self.workload().values_can_vanish();
         if let Some(mismatch) = mismatch
             && (held.is_some() || is_idle)
@@ -149,6 +146,9 @@ impl Caller<'_> {
         }
         if reader.is_empty()? != content.is_empty() {
             return Ok(Some("is_empty disagrees".into()));
+        }
+        if let Some(len) = reader.len()?.filter(|len| *len != content.len() as u64) {
+            return Ok(Some(format!("len returns {len}")));
         }
 
         // A read-only instance has a clock of its own.
@@ -233,17 +233,23 @@ impl Caller<'_> {
         keys.iter().zip(values).filter_map(sight).collect()
     }
 
-    fn reader<'a>(&'a self, held: Option<&'a Held>, part: &'a Part) -> Result<Box<dyn Reader + 'a>> {
+    fn read<T>(&self, held: Option<&Held>, part: &Part, body: impl FnOnce(&dyn Reader) -> Result<T>) -> Result<T> {
+        let mut borrowed;
         let source = match held.map(|held| &held.handle) {
             None if self.async_db().is_some() => Source::Async(&self.poller, None),
             None => Source::Latest,
             Some(Handle::Snapshot(snapshot)) => Source::Snapshot(snapshot),
             Some(Handle::AsyncSnapshot(snapshot)) => Source::Async(&self.poller, Some(snapshot)),
-            Some(Handle::Transaction(txn)) => Source::Transaction(txn),
+            Some(Handle::Transaction(txn)) => {
+                borrowed = txn.borrow_mut();
+                Source::Transaction(&mut borrowed)
+            }
             Some(Handle::ReadOnly(instance) | Handle::ReadOnlySnapshot(instance)) => Source::ReadOnly(instance),
             Some(Handle::Cursor(..)) => unreachable!("a cursor is moved directly"),
         };
-        if self.id.is_multiple_of(3) { part.space.reader(source) } else { part.space.index_reader(source) }
+        let reader =
+            if self.id.is_multiple_of(3) { part.space.reader(source) } else { part.space.index_reader(source) }?;
+        body(&*reader)
     }
 
     /// Returns the view in the history that a read belongs to.

@@ -403,7 +403,7 @@ pub(super) fn state_hash(history: &History) -> u64 {
 fn check_watches(state: &mut State, visible: u64, exempt_after: Option<u64>) -> Result<(), Violation> {
     let watches: WatchHistory = std::mem::take(&mut state.own.watches);
     let violation = |message| Violation { kind: "wrong-event".into(), message };
-    let durable = watches.check(&state.history.commits).map_err(violation)?;
+    let durable = watches.check(&state.history).map_err(violation)?;
     if visible < durable.min(exempt_after.unwrap_or(u64::MAX)) {
         return Err(violation(format!("commit {durable} reached a watcher, and was then lost")));
     }

@@ -56,11 +56,10 @@ pub(super) trait Unindexed {
 }
 
 /// The handle that a read goes through.
-#[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
     Latest,
     Snapshot(&'a Snapshot<SimEnv>),
-    Transaction(&'a Transaction<SimEnv>),
+    Transaction(&'a mut Transaction<SimEnv>),
     ReadOnly(&'a ReadOnly<SimEnv>),
     Async(&'a Poller, Option<&'a AsyncSnapshot<SimEnv>>),
 }
@@ -74,6 +73,10 @@ pub(super) trait Reader {
     /// Returns the first or last entry.
     fn edge(&self, back: bool) -> Result<Option<Pair>>;
     fn is_empty(&self) -> Result<bool>;
+    /// Counts the entries, if the handle has a call for that.
+    fn len(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
     /// Opens an iterator, whose view of the data is fixed when this returns.
     fn entries(&self, scan: &Scan) -> Result<Entries<'_>>;
     /// Lists the keys in descending order, without their values.

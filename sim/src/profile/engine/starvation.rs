@@ -43,7 +43,7 @@ fn run(env: &SimEnv, shared: &Shared, random: &mut Salted) -> Result<()> {
         let (running, committed) = (Rc::clone(&running), Rc::clone(&committed));
         env.spawn_local("scanner", move || {
             let result = engine.try_transact_with(options, |tx: &mut Transaction<SimEnv>| {
-                let sum = tx.view(&counts).iter().map(|entry| Ok(entry?.1)).sum::<Result<u8>>()?;
+                let sum = tx.map(&counts).iter().map(|entry| Ok(entry?.1)).sum::<Result<u8>>()?;
                 engine.env().sleep(SCAN_TIME);
                 tx.map(&counts).put(&0, &(sum + 1))
             });

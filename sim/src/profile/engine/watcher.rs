@@ -11,8 +11,9 @@ use super::space::{Event, Events};
 use crate::base::chooser::Salted;
 use crate::check::history::Ending;
 use crate::check::value::{KeyId, StepId, operands};
-use crate::check::watches::{Effect, Effects, Observed, WatchState};
+use crate::check::watches::{Delivery, Effect, Effects, Observed, WatchState};
 use crate::host::block_on;
+use crate::runtime::env::expiry_clock_bounds;
 use crate::{SimEnv, SimJoin};
 use aidb::env::Env;
 use aidb::{AsyncWatcher, ErrorKind, Result, WatchEvent, Watcher};
@@ -94,7 +95,8 @@ impl Caller<'_> {
             snapshot_seq,
             is_snapshot_synced: self.workload().default_level() == Level::Sync,
             has_small_buffer,
-            batches: Vec::new(),
+            snapshot: Vec::new(),
+            deliveries: Vec::new(),
             state: WatchState::Reading,
         };
         let index = self.shared.with(|state| {
@@ -105,8 +107,9 @@ impl Caller<'_> {
         let observer = Observer { shared, opened, id: self.id, index, reaction };
         let fiber = self.env.spawn_local("watcher", move || observer.run(events));
 
-        if let Err(error) = self.scan(Some(&held), &Scan::of(span, Walk::Forward)) {
-            self.shared.record_error(|| format!("the snapshot of the watch in step {}", self.id), &error);
+        match self.scan(Some(&held), &Scan::of(span, Walk::Forward)) {
+            Ok(sights) => self.shared.with(|state| state.own.watches.watches[index].snapshot = sights),
+            Err(error) => self.shared.record_error(|| format!("the snapshot of the watch in step {}", self.id), &error),
         }
         // A blocking snapshot of a named keyspace has no way back to the default one.
         let is_usable = self.opened.spaces.all()[0].keys == part.keys;
@@ -114,7 +117,7 @@ impl Caller<'_> {
     }
 }
 
-/// Waits until every running watcher has received all commits.
+/// Waits until every running watcher has received all commits, and all expiries so far.
 pub(super) fn check_delivery(env: &SimEnv, shared: &Shared) {
     // An unacknowledged commit can hold up later ones until the disk recovers.
     if shared.with(|state| state.history.commits.iter().any(|commit| commit.ending == Ending::Unknown)) {
@@ -122,9 +125,12 @@ pub(super) fn check_delivery(env: &SimEnv, shared: &Shared) {
     }
 
     let mut delay = Duration::from_millis(1);
-    while !shared.failed() && shared.with(|state| state.own.watches.has_backlog(&state.history.commits)) {
+    let clock = expiry_clock_bounds().since;
+    while !shared.failed()
+        && let Some(missed) = shared.with(|state| state.own.watches.backlog(&state.history, clock))
+    {
         if delay > CATCH_UP_TIME {
-            shared.fail("wrong-event", "a watcher missed a commit, or was not woken for it".into());
+            shared.fail("wrong-event", format!("a watcher missed {missed}, or was not woken for it"));
         }
         env.sleep(delay);
         delay *= 2;
@@ -145,6 +151,7 @@ impl Observer {
     fn run(self, mut events: Box<dyn Events>) {
         let mut random = Salted::new(self.id.into());
         let mut effects = Effects::new();
+        let (mut last_seq, _) = events.position();
         let state = loop {
             match events.next() {
                 Some(Ok(Event::Lagged)) => break WatchState::Lagged,
@@ -157,7 +164,8 @@ impl Observer {
             }
 
             let (seq, true) = events.position() else { continue };
-            self.received(seq, std::mem::take(&mut effects));
+            self.received(seq, seq == last_seq, std::mem::take(&mut effects));
+            last_seq = seq;
             let env = SimEnv::RUNNING;
             match self.reaction {
                 Reaction::Sleep if random.one_in(3) => env.sleep(Duration::from_millis(5)),
@@ -196,9 +204,13 @@ impl Observer {
         })
     }
 
-    fn received(&self, seq: u64, effects: Effects) {
+    fn received(&self, seq: u64, is_expiry: bool, effects: Effects) {
         if !effects.is_empty() {
-            self.shared.with(|state| state.own.watches.watches[self.index].batches.push((seq, effects)));
+            let delivery = match is_expiry {
+                true => Delivery::Expiry { effects, clock_max: expiry_clock_bounds().ever },
+                false => Delivery::Commit { seq, effects },
+            };
+            self.shared.with(|state| state.own.watches.watches[self.index].deliveries.push(delivery));
         }
         if self.opened.upgrade().is_some_and(|opened| seq > opened.engine.visible_seq().0) {
             self.shared.fail("wrong-event", "a change was delivered before it was readable".into());

@@ -104,7 +104,7 @@ impl Evolution {
         check_indexes(db, &engine, &accounts, &model)?;
 
         let reader = Engine::open_read_only_in(engine.env().clone(), engine.path(), options)?;
-        let view = reader.indexed(definition(accounts.name(), self.release.get())).with(BY_TAG).open()?;
+        let view = reader.migrate(definition(accounts.name(), self.release.get())).with(BY_TAG).open()?;
         check_tags(&view.by(BY_TAG), &model)
     }
 
@@ -115,8 +115,9 @@ impl Evolution {
         if release > 0 && release.is_multiple_of(3) {
             let old_name = map_name(release - 1);
             let old = definition(&old_name, release - 1);
-            block_on(db.copy_map(old, current, |key, account| (key, converted(account))))?;
-            assert!(block_on(db.find_map(old))?.is_none(), "a moved map was found");
+            let builder = db.migrate(current).with(BY_ADDRESS).with(BY_TAG).without(BY_FIRST_ADDRESS.name());
+            block_on(builder.move_from(old, current, |key, row, rows| Ok(rows.put(&key, &converted(row))?)).open())?;
+            assert!(block_on(db.map_version(&old_name))?.is_none(), "a moved map was found");
         }
 
         let open = || {
@@ -184,10 +185,10 @@ impl Evolution {
             0 => apply!(accounts, block_on, write, key, account),
             1 => apply!(accounts.as_ref(), identity, write, key, account),
             _ => engine.try_transact_with(options, |tx| {
-                let written = apply!(tx.indexed(accounts), identity, write, key, account);
+                let written = apply!(tx.map(accounts), identity, write, key, account);
                 if written.is_ok() {
-                    check_tags(&tx.view_indexed(accounts).by(BY_TAG), model)?;
-                    assert!(new.is_none() || tx.indexed(accounts).by(BY_ADDRESS).get(&key)?.is_some(), "wrong index");
+                    check_tags(&tx.map(accounts).by(BY_TAG), model)?;
+                    assert!(new.is_none() || tx.map(accounts).by(BY_ADDRESS).get(&key)?.is_some(), "wrong index");
                 }
                 written
             }),
@@ -227,9 +228,9 @@ fn check_tags(index: &IndexView<'_, (u8, ()), u8, Account, Unchecked<Postcard>>,
 
 fn check_indexes(db: &AsyncDb<SimEnv>, engine: &Engine<SimEnv>, accounts: &Accounts, model: &Model) -> Result<()> {
     check_tags(&accounts.as_ref().by(BY_TAG), model)?;
-    check_tags(&engine.snapshot().indexed(accounts).by(BY_TAG), model)?;
+    check_tags(&engine.snapshot().map(accounts).by(BY_TAG), model)?;
 
-    let snapshot = block_on(db.snapshot())?.indexed(accounts);
+    let snapshot = block_on(db.snapshot())?.map(accounts);
     let mut scan = snapshot.by(BY_TAG).range((0, ())..=(3, ())).keys();
     assert_eq!([block_on(scan.next_page(2))?, block_on(scan.next_page(99))?].concat(), tagged(model), "wrong index");
     let first = block_on(snapshot.by(BY_TAG).get_all(&(2, ())).next()).transpose()?;

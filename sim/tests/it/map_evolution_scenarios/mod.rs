@@ -87,7 +87,7 @@ const BY_SEAT: Index<u8, u8> = Index::unique("seat", |seat| Some(*seat));
 
 fn open(env: &SimEnv, dir: &str) -> Result<(Db, IndexedMap<u8, u8, Plain, SimEnv>)> {
     let db = Db::open_in(env.clone(), dir, small())?;
-    let seats = db.indexed(SEATS).with(BY_SEAT).open()?;
+    let seats = db.migrate(SEATS).with(BY_SEAT).open()?;
     Ok((db, seats))
 }
 
@@ -103,7 +103,7 @@ fn racing_writers_never_share_a_unique_key() {
                     for _ in 0..6 {
                         let [key, seat, ttl] = [3, 4, 200].map(|bound| (db.env().rand_u64() % bound) as u8);
                         let ttl = Duration::from_micros(20) * ttl.into();
-                        let put = db.try_transact_with(options, |tx| tx.indexed(&seats).put_with_ttl(&key, &seat, ttl));
+                        let put = db.try_transact_with(options, |tx| tx.map(&seats).put_with_ttl(&key, &seat, ttl));
                         assert!(put.err().is_none_or(|error| *error.kind() == ErrorKind::Duplicate));
                         assert_eq!(seats.check_indexes().unwrap().problems, [""; 0]);
                     }
@@ -124,7 +124,7 @@ fn a_row_that_expires_during_a_transaction_frees_its_unique_key() {
         env.sleep(Duration::from_secs(2));
         seats.update(&1, |seat| Some(seat? + 1))?;
         let mut tx = db.transaction(TransactionOptions::default());
-        tx.indexed(&seats).delete(&1)?;
+        tx.map(&seats).delete(&1)?;
 
         env.sleep(Duration::from_secs(1));
         seats.put(&2, &7)?;
@@ -140,7 +140,7 @@ fn checkpoints_backups_and_repairs_keep_versions_and_indexes() {
         run_fault_free(move |env| {
             let (db, seats) = open(env, DIR)?;
             drop(seats);
-            db.indexed(SEATS).without("seat").with(BY_SEAT).open()?.put(&1, &7)?;
+            db.migrate(SEATS).without("seat").with(BY_SEAT).open()?.put(&1, &7)?;
             db.checkpoint("/checkpoint")?;
             db.backup("/backup")?;
             db.close()?;
@@ -174,7 +174,7 @@ fn discarding_a_corrupt_row_frees_its_unique_key() {
     const BY_INITIAL: Index<Vec<u8>, u8> = Index::unique("initial", |bytes| bytes.first().copied());
     let open = |env: &SimEnv| {
         let db = Db::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(32), ..small() })?;
-        db.indexed(MapDef::<u8, Vec<u8>>::new("files")).with(BY_INITIAL).open().map(|map| (db, map))
+        db.migrate(MapDef::<u8, Vec<u8>>::new("files")).with(BY_INITIAL).open().map(|map| (db, map))
     };
     told(Vec::new(), |harness| {
         healed(harness, move |env| {

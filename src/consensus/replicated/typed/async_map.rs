@@ -1,6 +1,5 @@
 //! [`AsyncMap`]: a typed map whose calls go to the cluster. The blocking [`Map`] is built on it.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,8 +47,13 @@ impl<P: Platform> AsyncReplicated<P> {
         self.within_deadline(async move {
             let (map, extended) = calls.find_map(&definition, &name).await?;
             if map.is_committed {
-                // Ignore the result: the map is usable, and its writes add what they need.
-                drop(extended.map(|record| calls.merge_record(&name, &record)));
+                // Unless another schema was first, the map is usable, and its writes bring the record along.
+                if let Some(record) = extended
+                    && let Err(error) = calls.merge_record(&name, &record).await
+                    && *error.kind() == crate::ErrorKind::InvalidArgument
+                {
+                    return Err(error);
+                }
                 return Ok(map);
             }
 
@@ -139,40 +143,23 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
     /// Returns the value of `key`.
     pub fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<V>>, P> {
         let started = self.map.key(key).map(|key| (self.source.get_stored(&key), key));
-        let map = self.clone();
+        let map = self.map.clone();
         Wait::new(async move {
             let (call, key) = started?;
             let Some(value) = call.await? else { return Ok(None) };
-            map.decode_reply(&key, &value).await.map(Some)
+            map.decode::<K, V, C>(&key, &value).map(Some)
         })
     }
 
     /// Returns the value of `key` with its revisions and lease.
     pub fn get_versioned(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<Versioned<V>>>, P> {
         let started = self.map.key(key).map(|key| (self.source.get_stored_versioned(key.clone()), key));
-        let map = self.clone();
+        let map = self.map.clone();
         Wait::new(async move {
             let (call, key) = started?;
             let Some(found) = call.await? else { return Ok(None) };
-            map.decode_reply(&key, &found.value).await.map(|value| Some(found.with_value(value)))
+            map.decode::<K, V, C>(&key, &found.value).map(|value| Some(found.with_value(value)))
         })
-    }
-
-    /// Decodes a value from the leader. If that needs the map's record, this node has to catch up first.
-    async fn decode_reply(&self, key: &[u8], value: &[u8]) -> Result<V> {
-        {
-            let needs_record = Cell::new(false);
-            let postpone = || {
-                needs_record.set(true);
-                Err(Error::closed())
-            };
-            let decoded = self.map.decode::<K, V, C>((key, value), &postpone);
-            if !needs_record.get() {
-                return decoded;
-            }
-        }
-        let view = self.source.snapshot().await?;
-        self.map.decode::<K, V, C>((key, value), &|| view.rows())
     }
 
     /// Returns true if `key` has a value, without decoding it.
@@ -239,7 +226,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
             loop {
                 let old = this.source.get_stored(&key).await?;
                 let value = match &old {
-                    Some(old) => Some(this.decode_reply(&key, old).await?),
+                    Some(old) => Some(this.map.decode::<K, V, C>(&key, old)?),
                     None => None,
                 };
                 let new = this.source.shared.maps.run_callback::<P, _>(|| update(value));

@@ -72,8 +72,9 @@ impl<P: Platform> Replicated<P> {
     /// ```
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with a [`map_mismatch`](crate::Error::map_mismatch) if the
-    /// map has another key encoding, codec, value type or version. The cluster's first map also fails while a node runs
+    /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the map has another version, and
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema. The
+    /// cluster's first map also fails while a node runs
     /// release 0.4.0 or earlier, has [`compatible_with`](crate::Options::compatible_with) set, or has not connected to
     /// the leader since that started. The errors from [`snapshot`](Self::snapshot) also apply.
     pub fn map<K: Key, V: 'static, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, P>> {

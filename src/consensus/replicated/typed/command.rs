@@ -42,9 +42,9 @@ use aidb_engine::internal::{ErrorExt, MessageCodec, SortedMap};
 /// | The leader | The call |
 /// |---|---|
 /// | lacks the command, or has only another version or codec | fails with `InvalidArgument`, and has no effect |
-/// | cannot decode the argument, or has another `Postcard` shape for it | fails with `Decode`, and has no effect |
-/// | sends such a reply | fails with `Unknown`, but has taken effect |
-/// | does not know a `Json` field | runs without that field, unless the type has `deny_unknown_fields` |
+/// | cannot decode the argument, lacks one of its `Json` fields, or has a contradicting `Postcard` schema | fails with `Decode`, and has no effect |
+/// | sends a reply with more `Json` fields | succeeds without them |
+/// | sends any other reply that the caller cannot decode | fails with `Unknown`, but has taken effect |
 ///
 /// Raise the [version](Self::version) whenever an older leader must not run the call. Define both versions until all
 /// nodes have the new one, and only then start to invoke it.
@@ -161,8 +161,9 @@ fn encode<V, C>(
     command: &str,
     value: &(impl EncodeValue<V, C> + ?Sized),
 ) -> Result<Vec<u8>, CodecError> {
-    let (value, shape) = codec.encode(value)?;
-    Ok(Message { shape: &shape, value: &value }.encode(command))
+    let mut encoded = Vec::new();
+    value.encode_value(&mut encoded)?;
+    Ok(Message { shape: codec.shape(), value: &encoded }.encode(command))
 }
 
 struct ExpectedReply {
@@ -179,7 +180,8 @@ impl ExpectedReply {
                 "the command {name:?} has not run, because another command or version has used its idempotency key"
             )));
         };
-        self.codec.decode::<R, C>(value, shape).map_err(|cause| {
+        // A reply is not stored again, so the caller loses nothing by skipping the fields of a newer leader.
+        self.codec.check(shape).and_then(|()| C::decode_without(value, &["**"])).map_err(|cause| {
             let message = format!("the command {name:?} has run, but this node cannot decode its reply: {cause}");
             Error::new(ErrorKind::Unknown, message)
         })
@@ -206,7 +208,7 @@ impl Cluster {
         self.command(name.clone(), move |data, argument| {
             let failed = |kind, action, cause: CodecError| codec_error(kind, action, &name, &cause);
             let Message { shape, value } = Message::decode(&name, argument).ok_or_else(|| malformed("an argument"))?;
-            let argument = arguments.decode::<A, C>(value, shape);
+            let argument = arguments.check(shape).and_then(|()| C::decode(value));
             let reply = run(data, argument.map_err(|cause| failed(ErrorKind::Decode, "decode the argument", cause))?)?;
             if reply.is_error() {
                 data.discard_writes();

@@ -21,13 +21,13 @@ pub struct MapIter<T> {
     map: Arc<OpenMap>,
     /// The error is that of a scan that could not start, until it has been yielded.
     scan: Result<RowScan, Option<Error>>,
-    decode: fn(&OpenMap, &Rows, &[u8], &[u8]) -> Result<T>,
+    decode: fn(&OpenMap, &[u8], &[u8]) -> Result<T>,
 }
 
 impl<K: Key, V> MapIter<(K, V)> {
     pub(crate) fn new<C: Codec<V>>(map: &Arc<OpenMap>, rows: Result<Rows>, bounds: Bounds) -> Self {
-        let decode = |map: &OpenMap, rows: &Rows, key: &[u8], value: &[u8]| {
-            let value = map.codec.decode_value::<K, V, C>((key, value), &|| rows.record(map.name()));
+        let decode = |map: &OpenMap, key: &[u8], value: &[u8]| {
+            let value = map.codec.decode_value::<K, V, C>(key, value);
             Ok((map.codec.decode_key(key)?, value?))
         };
         MapIter { scan: rows.map(|rows| rows.scan(map.span(bounds))).map_err(Some), map: map.clone(), decode }
@@ -45,7 +45,7 @@ impl<K: Key, V> MapIter<(K, V)> {
 
     /// Returns only the keys. Values are not decoded.
     pub fn keys(self) -> MapIter<K> {
-        MapIter { map: self.map, scan: self.scan, decode: |map, _, key, _| map.codec.decode_key(key) }
+        MapIter { map: self.map, scan: self.scan, decode: |map, key, _| map.codec.decode_key(key) }
     }
 }
 
@@ -65,7 +65,7 @@ impl<T> MapIter<T> {
         let entry = if backward { scan.next_back() } else { scan.next() }?;
         // A user key lacks the first byte of the prefix.
         let key_start = self.map.prefix.len() - 1;
-        Some(entry.and_then(|entry| (self.decode)(&self.map, &scan.rows, &entry.key[key_start..], &entry.value)))
+        Some(entry.and_then(|entry| (self.decode)(&self.map, &entry.key[key_start..], &entry.value)))
     }
 }
 

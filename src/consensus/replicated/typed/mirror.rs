@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::format::ROW_KEYS;
 use super::open::{OpenMap, Owner};
-use super::rows::Rows;
 use super::view::{MapSource, MapView};
 use super::watch::{MapEvent, decode_event};
 use crate::base::{Error, Result};
@@ -18,7 +17,7 @@ use crate::runtime::Platform;
 use crate::typed::{Codec, Key};
 use aidb_engine::internal::Bounds;
 
-type Decode<T> = Box<dyn Fn(&OpenMap, &Change, &dyn Fn() -> Result<Rows>) -> Result<Update<T>> + Send + Sync>;
+type Decode<T> = Box<dyn Fn(&OpenMap, &Change) -> Result<Update<T>> + Send + Sync>;
 
 /// Chooses the maps of a [`Mirror`]; see [`Replicated::mirror`].
 #[must_use = "a mirror does nothing until it is started"]
@@ -92,8 +91,8 @@ impl<T: Send + Sync + 'static, P: Platform> MirrorBuilder<T, P> {
         apply: impl Fn(&mut T, MapEvent<K, V>) + Send + Sync + 'static,
     ) -> Self {
         let apply = Arc::new(apply);
-        let decode: Decode<T> = Box::new(move |map, change, rows| {
-            let event = decode_event::<K, V, C>(map, change, rows)?;
+        let decode: Decode<T> = Box::new(move |map, change| {
+            let event = decode_event::<K, V, C>(map, change)?;
             let apply = apply.clone();
             Ok(Box::new(move |state| apply(state, event)))
         });
@@ -145,7 +144,7 @@ impl<T: 'static, P: Platform> FollowedKeys<T, P> for MirroredMaps<T> {
             for entry in rows.clone().scan(map.span(Bounds::default())) {
                 let (key, value) = entry.map(|entry| (entry.key, Some(entry.value)))?;
                 let put = Change { key, value, kind: ChangeKind::Put, revision: view.revision, ends_batch: false };
-                decode(map, &put, &|| Ok(rows.clone()))?(&mut state);
+                decode(map, &put)?(&mut state);
             }
         }
         Ok(state)
@@ -159,7 +158,7 @@ impl<T: 'static, P: Platform> FollowedKeys<T, P> for MirroredMaps<T> {
     fn decode(&self, change: Change, updates: &mut Vec<Update<T>>) -> Result<()> {
         for (map, decode) in &self.maps {
             if change.key.starts_with(without_prefix(&map.prefix)) {
-                updates.push(decode(map, &change, &|| map.local_rows())?);
+                updates.push(decode(map, &change)?);
             }
         }
         Ok(())

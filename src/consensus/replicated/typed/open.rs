@@ -13,12 +13,11 @@ use super::reserved::has_maps;
 use super::rows::Rows;
 use crate::base::{Error, Result};
 use crate::env::ThreadMark;
-use crate::lsm::Entry;
 use crate::replicated::api::command_data::KEY_BYTES_MAX;
 use crate::runtime::Platform;
 use crate::store::Store;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapDef};
-use aidb_engine::internal::{Bounds, ExternalMap, ExternalRows, SortedMap};
+use aidb_engine::internal::{Bounds, ExternalMap, MapSettings, SortedMap};
 
 /// A node's own replica.
 pub(crate) trait LocalReplica: Send + Sync {
@@ -30,20 +29,16 @@ pub(crate) trait LocalReplica: Send + Sync {
 pub(crate) struct Definition<'a> {
     pub(crate) name: &'a str,
     types: DeclaredTypes,
-    new: fn(&str, Option<u32>) -> Result<ExternalMap>,
+    new: fn(&str, MapSettings) -> Result<ExternalMap>,
 }
 
-/// The Rust types and the version of a definition.
-type DeclaredTypes = (TypeId, Option<u32>);
+/// The Rust types and the settings of a definition.
+type DeclaredTypes = (TypeId, MapSettings);
 
 impl<'a> Definition<'a> {
     pub(crate) fn of<K: Key, V: 'static, C: Codec<V>>(definition: MapDef<'a, K, V, C>) -> Definition<'a> {
-        let (name, version) = ExternalMap::identity(definition);
-        let new = |name: &str, version: Option<u32>| {
-            let unversioned = MapDef::<K, V, C>::new(name);
-            ExternalMap::new(version.map_or(unversioned, |version| unversioned.version(version)))
-        };
-        Definition { name, types: (TypeId::of::<(K, V, C)>(), version), new }
+        let types = (TypeId::of::<(K, V, C)>(), ExternalMap::settings(definition));
+        Definition { name: definition.name(), types, new: ExternalMap::new::<K, V, C> }
     }
 
     /// Returns the definition under an equal name with another lifetime.
@@ -109,7 +104,7 @@ pub(crate) struct OpenMap {
     local: LocalData,
 }
 
-/// The outcome of opening a map, with a record that adds what its rows have shown.
+/// The outcome of opening a map, with its record if the committed one lacks its schema.
 pub(crate) type Opened = (Arc<OpenMap>, Option<Vec<u8>>);
 
 impl OpenMaps {
@@ -183,9 +178,10 @@ impl OpenMaps {
             owner: self.owner,
             local: self.local.clone(),
         };
-        let rows = MapRows::new(&map, Ok(rows.clone()));
-        let extended = record.map(|record| map.codec.open(record, &rows)).transpose()?;
-        Ok((map, extended.flatten()))
+        let Some(record) = record else { return Ok((map, None)) };
+        let is_new = map.codec.open(record, &mut rows.clone().scan(map.span(Bounds::default())), map.prefix.len())?;
+        let extended = is_new.then(|| map.codec.new_record());
+        Ok((map, extended))
     }
 }
 
@@ -224,44 +220,14 @@ impl OpenMap {
     }
 
     pub(crate) fn row<V, C>(&self, key: Vec<u8>, value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<EncodedRow> {
-        let (value, record) = self.codec.encode(value, &|| Box::new(MapRows::new(self, self.local.rows())))?;
-        let record = record.or_else(|| (!self.is_committed).then(|| self.codec.new_record()));
-        Ok(EncodedRow { key, value, record })
+        // While the node is not open, the record counts as missing, which leaves the comparison to the leader.
+        let committed = || self.local.rows().and_then(|rows| rows.record(self.name())).ok()?;
+        let needs_record = !self.is_committed || self.codec.needs_record(&committed);
+        Ok(EncodedRow { key, value: self.codec.encode(value)?, record: needs_record.then(|| self.codec.new_record()) })
     }
 
-    /// Decodes the value of a store key. `rows` must be at least as recent as that value, but is rarely called.
-    pub(crate) fn decode<K: Key, V, C: Codec<V>>(
-        &self,
-        (key, value): (&[u8], &[u8]),
-        rows: &dyn Fn() -> Result<Rows>,
-    ) -> Result<V> {
-        self.codec.decode_value::<K, V, C>((&key[self.prefix.len()..], value), &|| rows()?.record(self.name()))
-    }
-
-    pub(crate) fn local_rows(&self) -> Result<Rows> {
-        self.local.rows()
-    }
-}
-
-/// The rows of one map. While the node is not open, it counts as missing, which leaves any comparison to the leader.
-struct MapRows {
-    name: String,
-    span: (Vec<u8>, Vec<u8>),
-    rows: Option<Rows>,
-}
-
-impl MapRows {
-    fn new(map: &OpenMap, rows: Result<Rows>) -> MapRows {
-        MapRows { name: map.name().to_owned(), span: map.span(Bounds::default()), rows: rows.ok() }
-    }
-}
-
-impl ExternalRows for MapRows {
-    fn record(&self) -> Result<Option<Vec<u8>>> {
-        Ok(self.rows.as_ref().and_then(|rows| rows.record(&self.name).ok()?))
-    }
-
-    fn scan(&self) -> Box<dyn DoubleEndedIterator<Item = Result<Entry>>> {
-        Box::new(self.rows.clone().map(|rows| rows.scan(self.span.clone())).into_iter().flatten())
+    /// Decodes the value of a store key.
+    pub(crate) fn decode<K: Key, V, C: Codec<V>>(&self, key: &[u8], value: &[u8]) -> Result<V> {
+        self.codec.decode_value::<K, V, C>(&key[self.prefix.len()..], value)
     }
 }

@@ -56,7 +56,7 @@ impl Rows {
 
 /// Yields entries with user keys, from either end. It stops after an error.
 pub(crate) struct RowScan {
-    pub(crate) rows: Rows,
+    rows: Rows,
     /// The store keys between the two chunks.
     unread: (Vec<u8>, Vec<u8>),
     /// The entries that were read forward and backward, each in the order of reading.

@@ -110,14 +110,14 @@ impl<K: Key, V, C: Codec<V>, S: MapSource> MapView<K, V, C, S> {
     }
 
     pub(crate) fn decode(&self, key: &[u8], value: &[u8]) -> Result<V> {
-        self.map.decode::<K, V, C>((key, value), &|| self.source.rows())
+        self.map.decode::<K, V, C>(key, value)
     }
 
     /// Returns the values of `keys` in their order, all as of one point in time.
     pub fn multi_get(&self, keys: impl IntoIterator<Item: EncodeKey<K>>) -> Result<Vec<Option<V>>> {
         let rows = self.source.rows()?;
         let get = |key: Vec<u8>| {
-            let decode = |value: Value| self.map.decode::<K, V, C>((&key, &value), &|| Ok(rows.clone()));
+            let decode = |value: Value| self.map.decode::<K, V, C>(&key, &value);
             rows.get(&key)?.map(decode).transpose()
         };
         keys.into_iter().map(|key| get(self.map.key(&key)?)).collect()
@@ -166,6 +166,11 @@ impl<K: Key, V, C: Codec<V>, S: MapSource> MapView<K, V, C, S> {
     /// Returns the entry with the largest key.
     pub fn last(&self) -> Result<Option<(K, V)>> {
         self.iter().next_back().transpose()
+    }
+
+    /// Counts the entries, which reads every key.
+    pub fn len(&self) -> Result<u64> {
+        self.iter().keys().try_fold(0, |count, key| key.map(|_| count + 1))
     }
 
     /// Returns true if the map has no entries.

@@ -10,8 +10,7 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::open::OpenMap;
-use super::rows::Rows;
-use crate::base::{Error, ErrorKind, Result};
+use crate::base::{Error, Result};
 use crate::env::StdEnv;
 use crate::replicated::format::without_prefix;
 use crate::replicated::sync::wait::block_on;
@@ -45,14 +44,10 @@ pub struct MapChange<K, V> {
     pub ends_batch: bool,
 }
 
-/// Decodes a change to a row of a map. The rows are at least as recent as the change, and are rarely needed.
-pub(crate) type DecodeEvent<K, V> = fn(&OpenMap, &Change, &dyn Fn() -> Result<Rows>) -> Result<MapEvent<K, V>>;
+/// Decodes a change to a row of a map.
+pub(crate) type DecodeEvent<K, V> = fn(&OpenMap, &Change) -> Result<MapEvent<K, V>>;
 
-pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(
-    map: &OpenMap,
-    change: &Change,
-    rows: &dyn Fn() -> Result<Rows>,
-) -> Result<MapEvent<K, V>> {
+pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(map: &OpenMap, change: &Change) -> Result<MapEvent<K, V>> {
     let prefix = without_prefix(&map.prefix);
     let key = &change.key[prefix.len()..];
     Ok(match (&change.kind, &change.value) {
@@ -61,7 +56,7 @@ pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(
             MapEvent::DeleteRange(ExternalMap::deleted_range(key.to_vec(), end.to_vec()))
         }
         (_, Some(value)) => {
-            let value = map.codec.decode_value::<K, V, C>((key, value), &|| rows()?.record(map.name()))?;
+            let value = map.codec.decode_value::<K, V, C>(key, value)?;
             MapEvent::Put(map.codec.decode_key(key)?, value)
         }
         (_, None) => MapEvent::Delete(map.codec.decode_key(key)?),
@@ -70,15 +65,13 @@ pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(
 
 /// A stream of changes to a typed map, as a blocking [`Iterator`] or a [`Stream`].
 ///
-/// It behaves like a [`Watch`], except that it yields a [`Decode`](ErrorKind::Decode) error for a row that does not fit
+/// It behaves like a [`Watch`], except that it yields a [`Decode`](crate::ErrorKind::Decode) error for a row that does not fit
 /// the types, and then continues.
 #[must_use = "a watch reads nothing until it is iterated"]
 pub struct MapWatch<K, V, P: Platform = StdEnv> {
     raw: Watch<P>,
     map: Arc<OpenMap>,
     decode: DecodeEvent<K, V>,
-    /// The revision before a change that could not be checked, which has ended the watch.
-    ended_at: Option<Revision>,
 }
 
 impl<K: Key, V, P: Platform> MapWatch<K, V, P> {
@@ -89,7 +82,7 @@ impl<K: Key, V, P: Platform> MapWatch<K, V, P> {
         after: Revision,
     ) -> Self {
         let raw = Watch::of_group_prefix(calls.shared.clone(), [&map.prefix, prefix].concat(), after);
-        MapWatch { raw, map: map.clone(), decode: decode_event::<K, V, C>, ended_at: None }
+        MapWatch { raw, map: map.clone(), decode: decode_event::<K, V, C> }
     }
 }
 
@@ -101,13 +94,13 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
 
     /// Returns the revision up to which all changes have been yielded.
     pub fn revision(&self) -> Revision {
-        self.ended_at.unwrap_or_else(|| self.raw.revision())
+        self.raw.revision()
     }
 
     /// Blocks until the next change. Returns `None` if `time` elapses first.
     ///
     /// # Errors
-    /// Same as [`Watch::next_timeout`], or [`Decode`](ErrorKind::Decode).
+    /// Same as [`Watch::next_timeout`], or [`Decode`](crate::ErrorKind::Decode).
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<MapChange<K, V>>> {
         block_on::<P, _>(Some(time), self.recv()).transpose()
     }
@@ -121,9 +114,6 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
     }
 
     fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<MapChange<K, V>>>> {
-        if self.ended_at.is_some() {
-            return Poll::Ready(None);
-        }
         let change = match ready!(self.raw.poll_change(context)) {
             Some(Ok(change)) => change,
             Some(Err(error)) => return Poll::Ready(Some(Err(error))),
@@ -131,10 +121,7 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
         };
 
         let Change { revision, ends_batch, .. } = change;
-        let event = (self.decode)(&self.map, &change, &|| self.map.local_rows());
-        if event.as_ref().is_err_and(|error| *error.kind() != ErrorKind::Decode) {
-            self.ended_at = Some(Revision { writes: revision.writes - 1, ..revision });
-        }
+        let event = (self.decode)(&self.map, &change);
         let is_expiry = change.kind == ChangeKind::Expire;
         Poll::Ready(Some(event.map(|event| MapChange { event, is_expiry, revision, ends_batch })))
     }

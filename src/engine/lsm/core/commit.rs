@@ -41,9 +41,9 @@ pub(in crate::lsm) use leader::Leader;
 pub(in crate::lsm) use memtables::LeaderMemtable;
 pub(super) use queue::CommitQueue;
 
+use super::expiry_holds::ExpiryHold;
 use super::isolation::reservations::Committer;
 use super::isolation::validation::Validation;
-use super::pending_merges::PendingMerge;
 use super::pipeline::follower_inserts;
 use super::state::Core;
 use crate::base::key::SeqNum;
@@ -166,12 +166,6 @@ impl<E: Env> Core<E> {
         self.check_writer()?;
         self.check_running()?;
 
-        // A large batch lives on in the memtable, so its tokens are kept here instead.
-        let _typed_writes = match &mut commit.batch {
-            Batch::Small(batch) => std::mem::take(&mut batch.typed_writes),
-            Batch::Large(_) | Batch::Deletes(_) => Default::default(),
-        };
-
         self.prepare_clock(commit.batch.expires(), || depends_on_time(&commit.batch))?;
         let is_timed = self.clock.is_used();
         let mut _pending_merge = None;
@@ -235,8 +229,8 @@ impl<E: Env> Core<E> {
     }
 
     /// Stores the current time in `batch`. If it has merge operands, the result must be kept until they are visible.
-    fn set_commit_time(&self, batch: &mut WriteBatch) -> Result<Option<PendingMerge<'_>>> {
-        let pending = (!batch.merged().is_empty()).then(|| self.pending_merges.register(self.clock.now(&self.env)));
+    fn set_commit_time(&self, batch: &mut WriteBatch) -> Result<Option<ExpiryHold<'_>>> {
+        let pending = (!batch.merged().is_empty()).then(|| self.expiry_holds.register(self.clock.now(&self.env)));
         batch.set_time(self.clock.now(&self.env))?;
         Ok(pending)
     }

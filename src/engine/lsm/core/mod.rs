@@ -5,7 +5,7 @@
 //! | `state`, `tree_index`, `recovery` | shared state, and its recovery on open |
 //! | `recovery_report`, `closing` | what an open found; what a close does for the next one |
 //! | `commit`, `pipeline`, `pending_syncs` | how batches become visible, durable and readable |
-//! | `isolation`, `snapshots`, `pending_merges` | the state of open transactions, snapshots and merges |
+//! | `isolation`, `snapshots`, `expiry_holds` | the state of open transactions, snapshots and merges |
 //! | `watch` | delivering commits to watchers |
 //! | `background`, `flusher`, `log_thread` | background threads |
 //! | `flush`, `compaction`, `value_separation`, `wal_trim` | background jobs |
@@ -27,6 +27,7 @@ mod compact_wal;
 pub(super) mod compaction;
 pub(super) mod disk_full;
 pub(super) mod disk_space;
+pub(in crate::lsm) mod expiry_holds;
 pub(super) mod flush;
 mod flush_output;
 mod flusher;
@@ -39,7 +40,6 @@ mod l0_pacer;
 pub(super) mod log_thread;
 pub(super) mod memory;
 pub(super) mod overdraft;
-mod pending_merges;
 mod pending_syncs;
 pub(super) mod pipeline;
 pub(super) mod recovery;

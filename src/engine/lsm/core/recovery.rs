@@ -22,11 +22,11 @@
 use super::commit::{CommitQueue, Leader};
 use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
+use super::expiry_holds::ExpiryHolds;
 use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
-use super::pending_merges::PendingMerges;
 use super::pending_syncs::PendingSyncs;
 use super::pipeline::Pipeline;
 use super::recovery_report::RecoveryReport;
@@ -117,7 +117,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     }
 
     trees[&DEFAULT_KEYSPACE].tree.check_operator(options.merge_operator.as_deref())?;
-    let clock = Clock::new(&env, replayed.clock);
+    let clock = Arc::new(Clock::new(&env, replayed.clock));
     let (time, wall) = clock.to_record(&env);
     let edit = VersionEdit {
         next_file: Some(manifest_no + 1),
@@ -821,7 +821,7 @@ struct Parts<'a, E: Env> {
     dir_locks: Vec<<E::Disk as Disk>::DirLock>,
     cache: BlockCache,
     trees: SortedMap<u32, TreeState<E>>,
-    clock: Clock,
+    clock: Arc<Clock>,
     log: Log<E>,
     unlogged: Option<Lsn>,
     manifest: Manifest<E>,
@@ -866,6 +866,7 @@ impl<E: Env> Parts<'_, E> {
         };
 
         let locks = Arc::new(LockTable::new(&self.env));
+        let expiry_timer = Arc::new(super::watch::ExpiryTimer::new(self.env.clone(), Arc::clone(&self.clock)));
         let limiter = RateLimiter::new(&self.env, self.options.background_bytes_per_second);
         Core {
             forks: self.env.forks(),
@@ -881,7 +882,7 @@ impl<E: Env> Parts<'_, E> {
             events: self.events,
             gate: self.gate,
             snapshots: SnapshotRegistry::new(),
-            pending_merges: PendingMerges::default(),
+            expiry_holds: ExpiryHolds::default(),
             locks,
             watches: Arc::default(),
             checking: AtomicU64::new(0),
@@ -889,6 +890,7 @@ impl<E: Env> Parts<'_, E> {
             pending_syncs: PendingSyncs::default(),
             recovery: self.recovery,
             clock: self.clock,
+            expiry_timer,
             next_file: AtomicU64::new(next_file),
             space: self.space,
             gauge: Default::default(),

@@ -12,12 +12,12 @@ use super::commit::{CommitQueue, Leader};
 use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
 use super::disk_space::{DiskSpace, DiskSpaceGauge};
+use super::expiry_holds::ExpiryHolds;
 use super::footprint::Footprint;
 use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
-use super::pending_merges::PendingMerges;
 use super::pending_syncs::PendingSyncs;
 use super::pipeline::Pipeline;
 use super::recovery_report::RecoveryReport;
@@ -77,7 +77,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) events: Events<E>,
     pub(in crate::lsm) gate: Gate,
     pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
-    pub(super) pending_merges: PendingMerges,
+    pub(in crate::lsm) expiry_holds: ExpiryHolds,
     pub(in crate::lsm) locks: Arc<LockTable<E>>,
     pub(in crate::lsm) watches: Arc<Watches>,
     /// Number of transactions between the start of their validation and their commit.
@@ -86,7 +86,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) visible: AtomicU64,
     pub(in crate::lsm) pending_syncs: PendingSyncs,
     pub(in crate::lsm) recovery: RecoveryReport,
-    pub(in crate::lsm) clock: Clock,
+    pub(in crate::lsm) clock: Arc<Clock>,
+    pub(in crate::lsm) expiry_timer: Arc<super::watch::ExpiryTimer<E>>,
     pub(in crate::lsm) next_file: AtomicU64,
     pub(super) stall: WriteStall,
     pub(in crate::lsm) overdraft: Overdraft,
@@ -250,7 +251,7 @@ impl<E: Env> Core<E> {
     /// Returns a function that moves a read point back to the time up to which its values may be dropped as expired.
     fn for_expiry(&self) -> impl Fn(ReadPoint) -> ReadPoint {
         let leap = self.clock.leap();
-        let time_max = self.pending_merges.expiry_time_max();
+        let time_max = self.expiry_holds.expiry_time_max();
         planted!(self.env, "expiry_overtakes_merge" => let time_max = u64::MAX);
         move |at| ReadPoint { time: at.time.saturating_sub(leap).min(time_max), ..at }
     }

@@ -140,6 +140,7 @@ impl<E: Env> Engine<E> {
             engine.set_disk_limit(Some(limit));
         }
         core.start_threads()?;
+        engine.drop_scratch_keyspaces();
         for name in missing {
             engine.keyspace(name, KeyspaceOptions::default())?;
         }

@@ -3,18 +3,19 @@
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
+use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, MutexGuard};
 use crate::lsm::config::options::KeyspaceOptions;
+use crate::lsm::core::expiry_holds::ExpiryHold;
 use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::ttl::format;
-use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::internal_keyspaces::{
-    CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, REVERSE_INDEX, index_keyspace_name, recorded_version, version_prefix,
-    with_prefix,
+    CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, REVERSE_INDEX, SCRATCH_PREFIX, index_keyspace_name, recorded_version,
+    version_prefix, with_prefix,
 };
 use crate::lsm::versions::tree::{MapHandles, Tree};
 use std::borrow::Cow;
@@ -91,7 +92,43 @@ impl<E: Env> Drop for FormatFence<E> {
     }
 }
 
+/// A snapshot, at whose time even the rows that are written later expire no further.
+pub(crate) struct Moment<'a, E: Env> {
+    engine: &'a Engine<E>,
+    pub(crate) snapshot: Snapshot<E>,
+    _hold: ExpiryHold<'a>,
+}
+
+impl<'a, E: Env> Moment<'a, E> {
+    pub(crate) fn engine(&self) -> &'a Engine<E> {
+        self.engine
+    }
+
+    /// Returns the latest rows of `keyspace`, including those that have expired since the moment.
+    pub(crate) fn latest(&self, keyspace: &Keyspace<E>) -> Result<Snapshot<E>> {
+        Ok(self.engine.snapshot().of(keyspace)?.at_time_of(&self.snapshot))
+    }
+}
+
 impl<E: Env> Engine<E> {
+    pub(crate) fn moment(&self) -> Moment<'_, E> {
+        let hold = self.core().expiry_holds.register(self.clock());
+        Moment { engine: self, snapshot: self.snapshot(), _hold: hold }
+    }
+
+    pub(crate) fn scratch_keyspaces(&self) -> impl Iterator<Item = String> {
+        let name = |(suffix, _)| format!("{SCRATCH_PREFIX}{suffix}");
+        Vec::from_iter(with_prefix(&self.core().state.lock().index.names, SCRATCH_PREFIX).map(name)).into_iter()
+    }
+
+    /// Drops the scratch keyspaces that an interrupted upgrade has left. Call it only while none can be running.
+    pub(super) fn drop_scratch_keyspaces(&self) {
+        for name in self.scratch_keyspaces() {
+            // They only take up space, so the next open can try again.
+            let _ = self.drop_keyspace(&name);
+        }
+    }
+
     /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
     pub(crate) fn clock_skew(&self) -> Option<i64> {
         self.core().clock.skew(self.env())
@@ -128,10 +165,6 @@ impl<E: Env> Keyspace<E> {
         }
     }
 
-    pub(crate) fn check_not_dropped(&self) -> Result<()> {
-        self.tree().check_not_dropped()
-    }
-
     /// Raises the fence, after the commits that are in progress, and waits until reads see them.
     pub(crate) fn fence(&self) -> Result<FormatFence<E>> {
         let core = self.core();
@@ -139,11 +172,6 @@ impl<E: Env> Keyspace<E> {
         let format_seq = core.run_as_leader(|_| tree.format_seq.swap(u64::MAX, Ordering::AcqRel));
         let fence = FormatFence { tree, format_seq };
         core.await_readable(core.visible()).map(|()| fence)
-    }
-
-    /// Iterates over all rows, including those whose sync is still in progress.
-    pub(crate) fn iter_with_unsynced(&self) -> DbIterator {
-        self.reader().with_unsynced().iter(Bounds::default())
     }
 
     pub(crate) fn check_not_fenced(&self) -> Result<()> {

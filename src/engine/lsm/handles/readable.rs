@@ -140,32 +140,26 @@ impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
     }
 }
 
-macro_rules! readable_transactions {
-    ($($scope:ty),*) => {$(
-        impl<E: Env> Sealed for Scoped<'_, $scope, E> {
-            fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
-                self.scope.multi_get_in(self.keyspace, keys)
-            }
-        }
-
-        impl<E: Env> Readable for Scoped<'_, $scope, E> {
-            fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-                self.scope.get_in(self.keyspace, key)
-            }
-
-            fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-                self.scope.contains_key_in(self.keyspace, key)
-            }
-
-            fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
-                self.scope.ttl_in(self.keyspace, key)
-            }
-
-            fn range(&self, range: impl ByteRange) -> DbIterator {
-                self.scope.range_in::<&[u8]>(self.keyspace, range.byte_bounds())
-            }
-        }
-    )*};
+impl<E: Env> Sealed for Scoped<'_, &mut Transaction<E>, E> {
+    fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
+        self.scope.multi_get_in(self.keyspace, keys)
+    }
 }
 
-readable_transactions!(&Transaction<E>, &mut Transaction<E>);
+impl<E: Env> Readable for Scoped<'_, &mut Transaction<E>, E> {
+    fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.scope.get_in(self.keyspace, key)
+    }
+
+    fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.scope.contains_key_in(self.keyspace, key)
+    }
+
+    fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.scope.ttl_in(self.keyspace, key)
+    }
+
+    fn range(&self, range: impl ByteRange) -> DbIterator {
+        self.scope.range_in::<&[u8]>(self.keyspace, range.byte_bounds())
+    }
+}

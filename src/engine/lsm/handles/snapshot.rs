@@ -66,6 +66,16 @@ impl<E: Env> Snapshot<E> {
         self.at
     }
 
+    /// Decides expiry as the `earlier` snapshot does. The caller has to keep compactions from dropping such values.
+    pub(super) fn at_time_of(mut self, earlier: &Snapshot<E>) -> Snapshot<E> {
+        self.at.time = earlier.at.time;
+        self
+    }
+
+    pub(super) fn env(&self) -> &E {
+        self.engine.env()
+    }
+
     pub(super) fn reader(&self) -> TreeReader<'_, E> {
         TreeReader::new(self.engine.own(), &self.tree, Some(self))
     }

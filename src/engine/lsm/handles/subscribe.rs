@@ -37,7 +37,7 @@ impl<E: Env> Keyspace<E> {
             let snapshot =
                 early.unwrap_or_else(|| Snapshot::new(self.engine().here().clone(), Core::visible)).of(self)?;
             let end = CommitInfo { seq: snapshot.seq(), lsn: core.log.end() };
-            let subscription = Subscription::new(&core.watches, self.id(), bounds, end.seq);
+            let subscription = Subscription::new(core, self.id(), bounds, end.seq);
             Ok(NewSubscription { keyspace: self.clone(), snapshot, subscription, end })
         })
     }
@@ -49,5 +49,18 @@ impl<E: Env> NewSubscription<E> {
         let core = self.keyspace.core();
         core.make_durable(self.end, core.options.durability)?;
         Ok((self.snapshot, self.subscription))
+    }
+}
+
+impl<E: Env> Snapshot<E> {
+    /// Returns false if the database has never had a value with a time to live.
+    pub(crate) fn may_expire(&self) -> bool {
+        self.at().time > 0
+    }
+
+    /// Tells the `subscription` that has started with this snapshot when its keys within `bounds` expire.
+    pub(crate) fn announce_expiries(&self, bounds: Bounds, subscription: &mut Subscription) -> Result<()> {
+        planted!(self.env(), "watch_misses_expiry" => return Ok(()));
+        if self.may_expire() { subscription.expect_expiries(self.reader().iter(bounds)) } else { Ok(()) }
     }
 }

@@ -389,7 +389,7 @@ fn a_discard_leaves_indexes_consistent() {
     for is_in_index in [false, true] {
         let dir = TempDir::new().unwrap();
         let db = DB::open(dir.path(), manual()).unwrap();
-        let open = || db.indexed(MapDef::<u64, u64>::new("rows")).with(BY_DOUBLE).open().unwrap();
+        let open = || db.migrate(MapDef::<u64, u64>::new("rows")).with(BY_DOUBLE).open().unwrap();
         let map = open();
         for number in 0..KEYS {
             map.put(&number, &number).unwrap();

@@ -51,7 +51,7 @@ const WRITES: [fn(&DB) -> Result<()>; 17] = [
     |db| db.map(BALANCES)?.put_if_absent("bob", &1).map(drop),
     |db| db.map(BALANCES)?.update("bob", |_| Some(1)).map(drop),
     |db| db.map(BALANCES)?.clear(),
-    |db| db.copy_map(OLD, MapDef::<String, i64>::new("moved"), |key, value| (key, value)).map(drop),
+    |db| db.drop_map(OLD).map(drop),
     |db| db.try_transact(|tx| tx.put("bob", "")),
     |db| {
         let mut transaction = db.transaction(TransactionOptions::default());

@@ -75,7 +75,7 @@ fn a_counter_survives_sixteen_threads() {
         let db = open();
         let counter = db.map(MapDef::<(), u64>::new("counter")).unwrap();
         let increment = |tx: &mut Transaction| {
-            let count = tx.view(&counter).get(&())?.unwrap_or(0);
+            let count = tx.map(&counter).get(&())?.unwrap_or(0);
             thread::yield_now();
             tx.map(&counter).put(&(), &(count + 1))
         };

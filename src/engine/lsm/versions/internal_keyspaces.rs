@@ -8,6 +8,7 @@
 //! | `__aidb_index/<map ID>@v<version>` | nothing: the name records a version above 1 in the MANIFEST |
 //! | `__aidb_index/<ID>@new` | nothing: it holds an ID while the tables for that keyspace are written |
 //! | `__aidb_index/<ID>@old` | only a catalog record, which tells a repair that the keyspace was replaced |
+//! | `__aidb_index/@step <hash>` | the result of a step while an upgrade runs, which the next open drops |
 //! | `__aidb_index/@sort` | only temporary tables, which a repair ignores |
 //!
 //! They share one prefix because release 0.4.0 hides that one, and lets a repair discard what has it.
@@ -24,6 +25,7 @@ pub(in crate::lsm) const INDEX_KEYSPACE_PREFIX: &str = "__aidb_index/";
 pub(crate) const REVERSE_INDEX: &str = "by row";
 /// The ID is far from any that is in use.
 pub(in crate::lsm) const SORT_KEYSPACE: (u32, &str) = (1 << 31, "__aidb_index/@sort");
+pub(in crate::lsm) const SCRATCH_PREFIX: &str = "__aidb_index/@step ";
 
 pub(crate) fn is_internal_keyspace(name: &str) -> bool {
     name == CATALOG_KEYSPACE || name.starts_with(INDEX_KEYSPACE_PREFIX)
@@ -52,6 +54,10 @@ pub(in crate::lsm) fn staged_name(id: u32) -> String {
 /// Returns the edit that creates the placeholder for `id`.
 pub(in crate::lsm) fn staged_edit(id: u32) -> TreeEdit {
     TreeEdit { keyspace: id, created: Some(staged_name(id)), ..TreeEdit::default() }
+}
+
+pub(crate) fn scratch_name(hash: u64) -> String {
+    format!("{SCRATCH_PREFIX}{hash:016x}")
 }
 
 pub(crate) fn replaced_name(id: u32) -> String {

@@ -42,8 +42,16 @@ pub(in crate::lsm) struct CommitPosition {
 pub(crate) struct MapHandles {
     /// The name that every live handle holds.
     pub(crate) name: Option<Weak<str>>,
-    /// The shape guard of each value type with which the map has been opened.
-    pub(crate) guards: Vec<Arc<dyn std::any::Any + Send + Sync>>,
+    /// The index functions that they run.
+    pub(crate) indexes: Vec<IndexOrigin>,
+}
+
+/// Where an index is declared, and the address of its function.
+#[derive(Clone, Copy)]
+pub(crate) struct IndexOrigin {
+    pub(crate) name: &'static str,
+    pub(crate) location: &'static std::panic::Location<'static>,
+    pub(crate) function: usize,
 }
 
 /// Per-keyspace state shared by readers and writers.

@@ -7,17 +7,19 @@
 use super::entries::{IndexSchema, IndexSet, IndexSpec};
 use super::map::Indexed;
 use super::reverse;
+use super::verify::{IndexedRows, NO_STAMP};
 use crate::base::{Error, Result, logging};
 use crate::env::Env;
 use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, Duplicate, Engine, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
-use crate::lsm::{ReadOnly, Readable, WriteBatch, index_keyspace_name};
+use crate::lsm::{IndexOrigin, ReadOnly, Readable, WriteBatch, index_keyspace_name};
 use crate::planted;
 use crate::typed::catalog::NewRecords;
 use crate::typed::open::{LockedMap, MapRequest};
 use crate::typed::record::{self, MapRecord};
-use crate::typed::upgrade::{EarlierPass, MapDeclaration, MapSwitch};
-use crate::typed::{MapContext, MapMismatch};
+use crate::typed::upgrade::{EarlierPass, MapSwitch};
+use crate::typed::{KeyWriter, MapContext};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Clone, PartialEq, Eq)]
 enum BuildState {
@@ -62,7 +64,7 @@ impl<E: Env> Default for IndexPlan<E> {
 }
 
 impl<E: Env> IndexPlan<E> {
-    pub(in crate::typed) fn for_new_rows(declaration: &MapDeclaration<'_>) -> Self {
+    pub(in crate::typed) fn for_new_rows(declaration: &MapRequest<'_>) -> Self {
         let declared = vec![(None, BuildState::Unusable); declaration.specs().len()];
         IndexPlan { builds_reverse: !declared.is_empty(), declared, ..IndexPlan::default() }
     }
@@ -84,7 +86,7 @@ impl<E: Env> IndexPlan<E> {
     }
 }
 
-impl MapDeclaration<'_> {
+impl MapRequest<'_> {
     fn declares(&self, index: &str) -> bool {
         self.specs().iter().any(|spec| spec.name == index)
     }
@@ -94,7 +96,7 @@ impl MapDeclaration<'_> {
     }
 }
 
-pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &MapDeclaration<'_>) -> Result<()> {
+pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &MapRequest<'_>) -> Result<()> {
     let name = &declaration.types.name;
     if !declaration.specs().is_empty() && db.has_compaction_filter(name) {
         return Err(Error::invalid_argument(format_args!(
@@ -105,22 +107,46 @@ pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &Ma
 }
 
 impl<E: Env> LockedMap<'_, E> {
-    pub(in crate::typed) fn check_declared_indexes(&self, declaration: &MapDeclaration<'_>) -> Result<()> {
-        let mut stored = self.record.indexes.iter().flatten();
-        if let Some(index) = stored.find(|index| !declaration.declares(index) && !declaration.removes(index)) {
-            let what = format!(
-                "map {:?} at version {} has the index {index:?}, which this program would not maintain; declare the \
-                 index with `with`, or remove it with `without({index:?})`",
-                self.types.name, self.record.version
-            );
-            return Err(Error::mismatch(MapMismatch::Indexes, what));
-        }
+    pub(in crate::typed) fn check_declared_indexes(&self, declaration: &MapRequest<'_>) -> Result<()> {
+        self.check_indexes_are_known(declaration, "")?;
+        self.check_same_functions(declaration)?;
         check_no_filter(self.db, declaration)
+    }
+
+    /// Fails unless `declaration`, which gets the rows, says what becomes of each of their indexes.
+    pub(in crate::typed) fn check_indexes_are_known(&self, declaration: &MapRequest<'_>, or_else: &str) -> Result<()> {
+        let mut stored = self.record.indexes.iter().flatten();
+        let Some(index) = stored.find(|index| !declaration.declares(index) && !declaration.removes(index)) else {
+            return Ok(());
+        };
+        let (name, target) = (&self.types.name, &declaration.types.name);
+        let place = if name == target { String::new() } else { format!(" in map {target:?}") };
+        Err(Error::invalid_argument(format_args!(
+            "map {name:?} at version {} has the index {index:?}, which this program would not maintain{place}; declare \
+             the index with `with`, or remove it with `without({index:?})`{or_else}",
+            self.record.version
+        )))
+    }
+
+    /// Two functions can agree on all rows so far and differ on the next, so only one of them may have handles. The
+    /// compiler can give one function several addresses, but not several places in the source.
+    fn check_same_functions(&self, declaration: &MapRequest<'_>) -> Result<()> {
+        let live = if self.is_in_use() { &self.handles.indexes[..] } else { &[] };
+        for new in declaration.specs().iter().map(|spec| spec.source) {
+            let differs = |old: &&IndexOrigin| old.location != new.location && old.function != new.function;
+            if let Some(old) = live.iter().filter(|old| old.name == new.name).find(differs) {
+                return Err(Error::invalid_argument(format_args!(
+                    "index {:?} of map {:?} is in use as declared at {}, but is also declared at {}; share one `Index`",
+                    new.name, self.types.name, old.location, new.location
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(in crate::typed) fn plan_indexes(
         &self,
-        declaration: &MapDeclaration<'_>,
+        declaration: &MapRequest<'_>,
         earlier: &EarlierPass,
     ) -> Result<IndexPlan<E>> {
         let specs = declaration.specs();
@@ -129,18 +155,13 @@ impl<E: Env> LockedMap<'_, E> {
         }
 
         let mut declared = Vec::new();
-        for (at, spec) in specs.iter().enumerate() {
+        for spec in specs {
             let keyspace = self.rows.find_index(spec.name);
             let state = match &keyspace {
                 Some(keyspace) => BuildState::read(&self.catalog, keyspace.name(), keyspace.id(), spec)?,
                 None => BuildState::Unusable,
             };
-            let has_changed = |(schema, keyspace): (&Arc<IndexSchema>, _)| {
-                state == BuildState::Finished && schema.sample_has_changed(at, self.rows, keyspace)
-            };
-            let is_outdated = matches!(earlier, EarlierPass::None)
-                && (declaration.removes(spec.name)
-                    || declaration.indexes.zip(keyspace.as_ref()).is_some_and(has_changed));
+            let is_outdated = matches!(earlier, EarlierPass::None) && declaration.removes(spec.name);
             declared.push((keyspace, if is_outdated { BuildState::Unusable } else { state }));
         }
 
@@ -153,15 +174,68 @@ impl<E: Env> LockedMap<'_, E> {
         let reverse = self.rows.find_index(REVERSE_INDEX);
         let lacks_reverse =
             reverse.is_none() && !specs.is_empty() && !matches!(earlier, EarlierPass::LacksReverseIndex(_));
+        // A missing reverse index is built first, and the next pass verifies with it.
+        if let (Some(schema), false) = (&declaration.indexes, lacks_reverse) {
+            self.verify_indexes(schema, &mut declared, reverse.as_ref())?;
+        }
         let plan = IndexPlan { declared, reverse, builds_reverse: lacks_reverse, undeclared, changes_list };
         Ok(IndexPlan { builds_reverse: lacks_reverse || plan.reads_rows(), ..plan })
+    }
+
+    /// Marks the finished indexes as unusable that the declared functions would not have built.
+    fn verify_indexes(
+        &self,
+        schema: &IndexSchema,
+        declared: &mut [(Option<Keyspace<E>>, BuildState)],
+        reverse: Option<&Keyspace<E>>,
+    ) -> Result<()> {
+        let ids = Vec::from_iter(declared.iter().map(|(keyspace, _)| keyspace.as_ref().map_or(0, Keyspace::id)));
+        let stamp = schema.stamp(self.db.env(), &ids);
+        let is_stamped = stamp != NO_STAMP && self.stamp()? == stamp;
+
+        let snapshot = self.db.snapshot();
+        let mut indexes = Vec::new();
+        for (at, (keyspace, state)) in declared.iter().enumerate() {
+            let is_trusted =
+                is_stamped || !schema.specs[at].is_verified || schema.matching_ids[at].load(Relaxed) == ids[at];
+            let keyspace = keyspace.as_ref().filter(|_keyspace| *state == BuildState::Finished && !is_trusted);
+            indexes.push(keyspace.map(|keyspace| snapshot.of(keyspace).map(|it| (it, ids[at]))).transpose()?);
+        }
+        let reverse = reverse.map(|reverse| snapshot.of(reverse)).transpose()?;
+        let verdict = schema.verify(self.db.env(), &IndexedRows { rows: snapshot.of(self.rows)?, reverse, indexes })?;
+
+        for (at, (_, state)) in declared.iter_mut().enumerate() {
+            if verdict.has_changed[at] {
+                logging::info!(map = %schema.map, index = %schema.specs[at].name, "the function of an index has changed");
+                *state = BuildState::Unusable;
+            } else if verdict.is_complete && *state == BuildState::Finished {
+                schema.matching_ids[at].store(ids[at], Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    fn stamp(&self) -> Result<u64> {
+        Ok(record::read(&self.catalog, &record::stamp_key(self.rows.name()), self.rows.id())?.unwrap_or(NO_STAMP))
+    }
+
+    /// Returns the record which says that this build is the last to have used the `indexes`, unless it is stored.
+    pub(in crate::typed) fn new_stamp(
+        &self,
+        indexes: &IndexSet<Keyspace<E>>,
+    ) -> Result<Option<(KeyWriter, KeyWriter)>> {
+        let IndexSet { schema, ids, .. } = indexes;
+        let all_match = schema.matching_ids.iter().map(|id| id.load(Relaxed)).eq(ids.iter().copied());
+        let stamp = if all_match { schema.stamp(self.db.env(), ids) } else { NO_STAMP };
+        let record = (record::stamp_key(self.rows.name()), KeyWriter::of(&(self.rows.id(), stamp)));
+        Ok((self.stamp()? != stamp).then_some(record))
     }
 
     /// Adds the first indexes of a map without rows. There is nothing to build, so one write to the catalog is cheaper
     /// than a switch, and it leaves the map's name in the WAL for a repair. Returns false if the map does not qualify.
     pub(in crate::typed) fn index_if_empty(
         &mut self,
-        declaration: &MapDeclaration<'_>,
+        declaration: &MapRequest<'_>,
         new_records: &NewRecords,
     ) -> Result<bool> {
         if declaration.specs().is_empty() || !self.rows.index_names().is_empty() {
@@ -181,7 +255,7 @@ impl<E: Env> LockedMap<'_, E> {
     }
 
     /// Creates the keyspaces of the declared indexes, and returns the catalog records that put them to use.
-    fn empty_indexes(&self, declaration: &MapDeclaration<'_>, new_records: &NewRecords) -> Result<WriteBatch> {
+    fn empty_indexes(&self, declaration: &MapRequest<'_>, new_records: &NewRecords) -> Result<WriteBatch> {
         let mut batch = WriteBatch::new();
         let declared = declaration.specs().iter().map(|spec| (spec.name, spec.record()));
         for (index, record) in declared.chain([(REVERSE_INDEX, reverse_record())]) {
@@ -200,25 +274,25 @@ impl<E: Env> LockedMap<'_, E> {
     /// Returns the declared indexes, which are up to date.
     pub(in crate::typed) fn open_indexes(
         &self,
-        declaration: &MapDeclaration<'_>,
+        declaration: &MapRequest<'_>,
         earlier: &EarlierPass,
     ) -> Result<Option<IndexSet<Keyspace<E>>>> {
         if declaration.specs().is_empty() {
             // Release 0.4.0 may have left a scratch keyspace behind, which would block plain writes.
             self.rows.drop_indexes()?;
         }
-        let Some(schema) = declaration.indexes else { return Ok(None) };
+        let Some(schema) = &declaration.indexes else { return Ok(None) };
 
         let dropped = || Error::invalid_argument(format_args!("map {:?} was dropped while it was opened", schema.map));
         let keyspaces = schema.specs.iter().map(|spec| self.rows.find_index(spec.name).ok_or_else(dropped));
-        let keyspaces = keyspaces.collect::<Result<_>>()?;
+        let keyspaces = keyspaces.collect::<Result<Vec<_>>>()?;
+        let ids = keyspaces.iter().map(Keyspace::id).collect();
         let reverse = match (self.rows.find_index(REVERSE_INDEX), earlier) {
-            _ if schema.specs.is_empty() => None,
-            (Some(reverse), _) => Some(Ok(reverse)),
-            (None, EarlierPass::LacksReverseIndex(cause)) => Some(Err(reverse::missing_error(&schema.map, cause))),
+            (Some(reverse), _) => Ok(reverse),
+            (None, EarlierPass::LacksReverseIndex(cause)) => Err(reverse::missing_error(&schema.map, cause)),
             (None, _) => return Err(dropped()),
         };
-        Ok(Some(IndexSet { schema: Arc::clone(schema), rows: self.rows.clone(), keyspaces, reverse }))
+        Ok(Some(IndexSet { schema: Arc::clone(schema), rows: self.rows.clone(), keyspaces, ids, reverse }))
     }
 }
 
@@ -241,13 +315,13 @@ impl<'a> IndexBuilder<'a> {
     pub(in crate::typed) fn start<E: Env>(
         switch: &mut MapSwitch<'a, E>,
         map_id: u32,
-        declaration: &'a MapDeclaration<'a>,
+        declaration: &'a MapRequest<'a>,
         plan: &IndexPlan<E>,
     ) -> Result<Option<Self>> {
         for keyspace in &plan.undeclared {
             switch.load.drop_keyspace(keyspace);
         }
-        let (Some(schema), true) = (declaration.indexes, plan.builds_reverse) else { return Ok(None) };
+        let (Some(schema), true) = (declaration.indexes.as_deref(), plan.builds_reverse) else { return Ok(None) };
 
         let mut targets = Vec::new();
         for (at, (spec, (old, state))) in schema.specs.iter().zip(&plan.declared).enumerate() {
@@ -263,8 +337,12 @@ impl<'a> IndexBuilder<'a> {
                 if spec.is_unique { OnDuplicate::Fail(Box::new(duplicate)) } else { OnDuplicate::KeepLast };
             let target =
                 switch.create(&index_keyspace_name(map_id, spec.name), &spec.record(), old.as_ref(), on_duplicate)?;
-            targets
-                .push(Some((target, if let BuildState::Unfinished(last) = state { Some(last.clone()) } else { None })));
+            if let BuildState::Unfinished(last) = state {
+                targets.push(Some((target, Some(last.clone()))));
+            } else {
+                schema.matching_ids[at].store(target.id, Relaxed);
+                targets.push(Some((target, None)));
+            }
         }
 
         let name = index_keyspace_name(map_id, REVERSE_INDEX);
@@ -345,23 +423,34 @@ impl<E: Env> IndexSet<ReadOnly<E>> {
     ) -> Result<(Arc<MapContext>, Indexed<ReadOnly<E>>)> {
         let (context, rows) = request.types.open_read_only(db)?;
         let schema = request.indexes.expect("the builder is for an indexed map");
+        let not_built = |spec: &IndexSpec| {
+            Error::not_found(format_args!(
+                "index {:?} of map {:?} is not built as declared; open it in a writable database first",
+                spec.name, schema.map
+            ))
+        };
+
         let mut keyspaces = Vec::new();
         for spec in &schema.specs {
             let name = index_keyspace_name(rows.keyspace_id(), spec.name);
             let state = |id| BuildState::read(&db.keyspace(CATALOG_KEYSPACE)?, &name, id, spec);
             match db.keyspace(&name) {
                 Ok(keyspace) if state(keyspace.keyspace_id())? == BuildState::Finished => keyspaces.push(keyspace),
-                _ => {
-                    return Err(Error::not_found(format_args!(
-                        "index {:?} of map {:?} is not built as declared; open it in a writable database first",
-                        spec.name, schema.map
-                    )));
-                }
+                _ => return Err(not_built(spec)),
             }
         }
-        Ok((
-            context,
-            Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces, reverse: None }) },
-        ))
+
+        let ids = Vec::from_iter(keyspaces.iter().map(ReadOnly::keyspace_id));
+        let snapshot = rows.snapshot();
+        let index = |(spec, id): (&IndexSpec, &u32)| spec.is_verified.then(|| (snapshot.keyspace_by_id(*id), *id));
+        let indexes = schema.specs.iter().zip(&ids).map(index).collect();
+        let reverse = snapshot.keyspace(&index_keyspace_name(rows.keyspace_id(), REVERSE_INDEX)).ok();
+        let verdict = schema.verify(db.env(), &IndexedRows { rows: snapshot, reverse, indexes })?;
+        if let Some(at) = verdict.has_changed.iter().position(|has_changed| *has_changed) {
+            return Err(not_built(&schema.specs[at]));
+        }
+
+        let set = IndexSet { schema, rows: rows.clone(), keyspaces, ids, reverse: Err(Error::read_only()) };
+        Ok((context, Indexed { rows, set: Arc::new(set) }))
     }
 }

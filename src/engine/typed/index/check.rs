@@ -2,13 +2,10 @@
 
 use super::entries::{IndexEntry, IndexSchema, IndexSet, contains, raw_key};
 use crate::base::Result;
-use crate::base::panics::catch_panic;
 use crate::env::Env;
 use crate::lsm::{Cursor, Keyspace, Snapshot};
 
 const PROBLEMS_MAX: usize = 100;
-/// The number of rows that opening a map compares with each index.
-const SAMPLE_ROWS: usize = 64;
 
 /// The result of comparing the indexes of an [`IndexedMap`](super::IndexedMap) with its rows.
 #[derive(Clone, Debug, Default)]
@@ -36,18 +33,6 @@ impl IndexReport {
 }
 
 impl IndexSchema {
-    /// Returns true if one of the first rows lacks its entry, which suggests that the index function has changed.
-    /// Unreadable rows prove nothing, and must not keep the map from opening.
-    pub(super) fn sample_has_changed<E: Env>(&self, at: usize, rows: &Keyspace<E>, index: &Keyspace<E>) -> bool {
-        let snapshot = rows.engine().snapshot();
-        let (Ok(rows), Ok(index)) = (snapshot.of(rows), snapshot.of(index)) else { return false };
-        rows.iter().take(SAMPLE_ROWS).flatten().any(|row| {
-            let entries = catch_panic("an index function", || self.entries(&row.key, &row.value)).flatten();
-            let mut own = entries.iter().flatten().filter(|entry| entry.0 == at);
-            own.any(|(_, entry)| index.get(entry).is_ok_and(|owner| owner.as_deref() != Some(&row.key[..])))
-        })
-    }
-
     fn describe(&self, at: usize, problem: &str, row: &[u8]) -> String {
         format!("index {:?} has {problem} for row {}", self.specs[at].name, (self.show_row_key)(row))
     }
@@ -104,9 +89,12 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         entries: &[IndexEntry],
         report: &mut IndexReport,
     ) -> Result<()> {
-        let Some(Ok(reverse)) = &self.reverse else { return Ok(()) };
+        let Ok(reverse) = &self.reverse else { return Ok(()) };
         let reverse = reverse.reader_at(Some(snapshot))?;
-        let listed = reverse.get(row.key())?.map(|listed| self.decode_listed(row.key(), &listed)).transpose()?;
+        let listed = reverse
+            .get(row.key())?
+            .map(|listed| self.schema.decode_listed(&self.ids, row.key(), &listed))
+            .transpose()?;
         let is_listed = |entry| contains(listed.as_deref().unwrap_or_default(), entry);
         let has_expiry = reverse.expiry(row.key())? == row.expires_at();
         if let Some((at, _)) = entries.iter().find(|entry| !has_expiry || !is_listed(entry)) {

@@ -14,7 +14,6 @@ use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Keyspace, ReadOnly, ScanWindow, Scoped, Snapshot, Transaction, Value};
 use crate::typed::KeyWriter;
 use std::borrow::Cow;
-use std::ops::Deref;
 
 /// The key and value of a row.
 type FoundRow = Option<(Value, Value)>;
@@ -220,13 +219,7 @@ impl<E: Env> IndexSource for Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>> {
     }
 }
 
-trait TransactionRef<E: Env>: Deref<Target = Transaction<E>> {}
-
-impl<E: Env> TransactionRef<E> for &Transaction<E> {}
-
-impl<E: Env> TransactionRef<E> for &mut Transaction<E> {}
-
-impl<E: Env, T: TransactionRef<E>> IndexSource for Indexed<Scoped<'_, T, E>, Keyspace<E>> {
+impl<E: Env> IndexSource for Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspace<E>> {
     fn schema(&self) -> &IndexSchema {
         &self.set.schema
     }

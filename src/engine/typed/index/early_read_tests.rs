@@ -35,7 +35,7 @@ fn index_scans_read_rows_ahead_through_snapshots_and_transactions() {
     for has_blobs in [false, true] {
         let env = TestEnv::in_memory();
         let db = open(&env, has_blobs.then_some(100));
-        let rows = db.indexed(ROWS).with(BY_RANK).open().unwrap();
+        let rows = db.migrate(ROWS).with(BY_RANK).open().unwrap();
         for number in 0..KEYS {
             rows.put(&scatter(number), &value(number)).unwrap();
         }
@@ -55,8 +55,8 @@ fn index_scans_read_rows_ahead_through_snapshots_and_transactions() {
         };
         check(&|| rows.by(BY_RANK).range(500..600));
         if !has_blobs {
-            let transaction = db.transaction(TransactionOptions::default());
-            check(&|| transaction.view_indexed(&rows).by(BY_RANK).range(500..600));
+            let transaction = std::cell::RefCell::new(db.transaction(TransactionOptions::default()));
+            check(&|| transaction.borrow_mut().map(&rows).by(BY_RANK).range(500..600));
         }
     }
 }
@@ -65,7 +65,7 @@ fn index_scans_read_rows_ahead_through_snapshots_and_transactions() {
 fn rows_that_were_only_read_ahead_do_not_conflict() {
     let env = TestEnv::in_memory();
     let db = open(&env, None);
-    let rows = db.indexed(ROWS).with(BY_RANK).open().unwrap();
+    let rows = db.migrate(ROWS).with(BY_RANK).open().unwrap();
     for number in 0..KEYS {
         rows.put(&scatter(number), &value(number)).unwrap();
     }
@@ -76,7 +76,7 @@ fn rows_that_were_only_read_ahead_do_not_conflict() {
     db.note_device_reads(10);
 
     let mut transaction = db.transaction(TransactionOptions::default());
-    assert_eq!(transaction.view_indexed(&rows).by(BY_RANK).range(500..600).take(10).count(), 10);
+    assert_eq!(transaction.map(&rows).by(BY_RANK).range(500..600).take(10).count(), 10);
     assert!(env.read_costs().prefetches > 12, "{:?}", env.read_costs());
 
     rows.delete(&scatter(511)).unwrap();

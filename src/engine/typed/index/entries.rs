@@ -5,16 +5,17 @@ use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
-use crate::lsm::{Keyspace, Lifetime, Transaction};
+use crate::lsm::{IndexOrigin, Keyspace, Lifetime, Transaction};
 use crate::planted;
 use crate::typed::catalog::MapTypes;
 use crate::typed::record::MapRecord;
 use crate::typed::row_writer::RowState;
-use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_key, decode_value};
+use crate::typed::{Codec, Key, KeyWriter, decode_key, decode_value};
 use std::any::TypeId;
 use std::cmp::Ordering;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 
 const NAME_BYTES_MAX: usize = 64;
 /// Release 0.4.0 needs two more bytes to migrate the map.
@@ -26,6 +27,8 @@ pub(crate) struct IndexSpec {
     pub(crate) name: &'static str,
     pub(crate) is_unique: bool,
     pub(super) version: u32,
+    pub(super) is_verified: bool,
+    pub(in crate::typed) source: IndexOrigin,
     pub(super) key_type: TypeId,
     pub(super) key_format: fn() -> String,
     pub(super) show_key: fn(&[u8]) -> String,
@@ -49,6 +52,9 @@ pub(crate) struct IndexSchema {
     pub(in crate::typed) show_row_key: fn(&[u8]) -> String,
     pub(crate) specs: Vec<IndexSpec>,
     extract: ExtractKeys,
+    /// For each index, the ID of a keyspace that these very functions have built or [verified](super::verify), or 0.
+    pub(super) matching_ids: Vec<AtomicU32>,
+    pub(super) code_id: OnceLock<Option<u64>>,
 }
 
 /// The declared indexes of a map, with handles of type `H` for the keyspaces.
@@ -56,8 +62,9 @@ pub(crate) struct IndexSet<H> {
     pub(crate) schema: Arc<IndexSchema>,
     pub(crate) rows: H,
     pub(crate) keyspaces: Vec<H>,
-    /// The [reverse index](super::reverse), or why it is missing. `None` if nothing is written to any index.
-    pub(super) reverse: Option<Result<H>>,
+    pub(super) ids: Vec<u32>,
+    /// The [reverse index](super::reverse), or why it is missing.
+    pub(super) reverse: Result<H>,
 }
 
 impl IndexSchema {
@@ -66,8 +73,8 @@ impl IndexSchema {
         indexes: Vec<TypedIndex<K, V>>,
     ) -> Self {
         let specs = indexes.iter().map(|(spec, _)| *spec).collect();
-        // A new value has no recorded shape yet, so the callers check those that are stored.
-        let map = MapContext::unguarded(&types.name);
+        let matching_ids = indexes.iter().map(|_| AtomicU32::new(0)).collect();
+        let map = types.context();
         let extract: ExtractKeys = Box::new(move |key, value, entries| {
             let value = decode_value::<K, V, C>(&map, key, value)?;
             let mut has_keyed = false;
@@ -89,7 +96,14 @@ impl IndexSchema {
             }
             Ok(())
         });
-        IndexSchema { map: types.name.clone(), show_row_key: types.show_key, specs, extract }
+        IndexSchema {
+            map: types.name.clone(),
+            show_row_key: types.show_key,
+            specs,
+            extract,
+            matching_ids,
+            code_id: OnceLock::new(),
+        }
     }
 
     pub(in crate::typed) fn validate(&self) -> Result<()> {
@@ -170,7 +184,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         key: &[u8],
         new: RowState<'_>,
     ) -> Result<()> {
-        let Some(reverse) = self.reverse()? else { return Ok(()) };
+        let reverse = self.reverse()?;
         let env = self.rows.engine().env();
         let new_entries = new.map_or(Ok(Vec::new()), |(value, _)| self.schema.entries(key, value))?;
         let listed = self.encode_listed(key, &new_entries);
@@ -184,7 +198,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
                 if listed.is_empty() {
                     transaction.delete_in(reverse, key)?;
                 }
-                (self.decode_listed(key, &old)?, old_lifetime)
+                (self.schema.decode_listed(&self.ids, key, &old)?, old_lifetime)
             }
             None => {
                 self.delete_expired_entries(transaction, reverse, key)?;
@@ -216,7 +230,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     /// Deletes the rows in `range` with their index entries. Only clearing the map takes constant time.
     pub(in crate::typed) fn delete_range(&self, transaction: &mut Transaction<E>, range: &RowBounds) -> Result<()> {
         transaction.delete_rows(&self.rows, range)?;
-        let Some(reverse) = self.reverse()? else { return Ok(()) };
+        let reverse = self.reverse()?;
         if *range == (Bound::Unbounded, Bound::Unbounded) {
             for keyspace in &self.keyspaces {
                 transaction.delete_rows(keyspace, range)?;
@@ -224,7 +238,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         } else {
             for row in transaction.range_in(reverse, range.clone()).including_expired() {
                 let row = row?;
-                for entry in self.decode_listed(&row.key, &row.value)? {
+                for entry in self.schema.decode_listed(&self.ids, &row.key, &row.value)? {
                     self.delete_entry(transaction, &row.key, &entry, true)?;
                 }
             }
@@ -284,7 +298,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         key: &[u8],
     ) -> Result<bool> {
         let Some(listed) = transaction.get_expired(reverse, key)? else { return Ok(false) };
-        for entry in self.decode_listed(key, &listed)? {
+        for entry in self.schema.decode_listed(&self.ids, key, &listed)? {
             self.delete_entry(transaction, key, &entry, true)?;
         }
         transaction.delete_in(reverse, key).map(|()| true)

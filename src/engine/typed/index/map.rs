@@ -3,9 +3,9 @@
 use super::{IndexReport, IndexSet};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Snapshot, Transaction, Value};
+use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Transaction, Value};
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain, RowWriter};
-use crate::typed::{prefix_range, row_bounds};
+use crate::typed::{MapRows, prefix_range, row_bounds};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,45 +57,11 @@ impl<S: fmt::Debug, H> fmt::Debug for Indexed<S, H> {
     }
 }
 
-impl<K, V, C, E: Env> IndexedMap<K, V, C, E> {
-    fn within<S>(&self, scope: S) -> ScopedMap<'_, K, V, C, S, E> {
-        let rows = Scoped { scope, keyspace: &self.raw.rows };
-        MapView::new(Arc::clone(&self.context), Indexed { rows, set: Arc::clone(&self.raw.set) })
-    }
-}
+impl<E: Env> MapRows<E> for Indexed<Keyspace<E>> {
+    type Within<'a, S> = Indexed<Scoped<'a, S, E>, Keyspace<E>>;
 
-impl<K, V, C, E: Env> AsRef<Self> for IndexedMap<K, V, C, E> {
-    fn as_ref(&self) -> &Self {
-        self
-    }
-}
-
-impl<E: Env> Snapshot<E> {
-    /// Returns `map` and its indexes as they were when the snapshot was taken.
-    pub fn indexed<'a, K: 'a, V: 'a, C: 'a>(
-        &'a self,
-        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
-    ) -> ScopedMap<'a, K, V, C, &'a Self, E> {
-        map.as_ref().within(self)
-    }
-}
-
-impl<E: Env> Transaction<E> {
-    /// Returns a view that reads and writes an [`IndexedMap`] or [`AsyncIndexedMap`](crate::AsyncIndexedMap) as part of
-    /// this transaction.
-    pub fn indexed<'a, K: 'a, V: 'a, C: 'a>(
-        &'a mut self,
-        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
-    ) -> ScopedMap<'a, K, V, C, &'a mut Self, E> {
-        map.as_ref().within(self)
-    }
-
-    /// Like [`indexed`](Self::indexed), but only for reading, so that several views can exist at once.
-    pub fn view_indexed<'a, K: 'a, V: 'a, C: 'a>(
-        &'a self,
-        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
-    ) -> ScopedMap<'a, K, V, C, &'a Self, E> {
-        map.as_ref().within(self)
+    fn within<S>(&self, scope: S) -> Self::Within<'_, S> {
+        Indexed { rows: self.rows.within(scope), set: Arc::clone(&self.set) }
     }
 }
 
@@ -105,7 +71,7 @@ impl<E: Env> Transaction<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &self.context.prepare(value)?, Lifetime::Forever)
+        self.writer().put(&KeyWriter::of(key), &self.context.encode(value)?, Lifetime::Forever)
     }
 
     /// Sets `key` to `value` until `ttl` has passed. Its index entries expire at the same time.
@@ -115,7 +81,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &self.context.prepare(value)?, Lifetime::For(ttl))
+        self.writer().put(&KeyWriter::of(key), &self.context.encode(value)?, Lifetime::For(ttl))
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -124,7 +90,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.prepare(value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.encode(value)?)
     }
 
     /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
@@ -163,8 +129,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         self.raw.rows.approximate_len()
     }
 
-    /// Compares every index with the rows, at one point in time and without blocking writes. They can differ after a
-    /// write to the untyped keyspace, or if an index function changed without a new [version](super::Index::version).
+    /// Compares every index with the rows, at one point in time and without blocking writes. They can differ if the
+    /// function depends on more than the row, or if that of an [unverified](super::Index::unverified) index has changed.
     pub fn check_indexes(&self) -> Result<IndexReport> {
         self.raw.set.check()
     }
@@ -186,7 +152,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        let value = self.context.prepare(value)?;
+        let value = self.context.encode(value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::Forever)
     }
 
@@ -197,7 +163,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let value = self.context.prepare(value)?;
+        let value = self.context.encode(value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::For(ttl))
     }
 
@@ -207,7 +173,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = self.context.prepare(value)?;
+        let value = self.context.encode(value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 

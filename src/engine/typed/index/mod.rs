@@ -25,6 +25,7 @@ mod map;
 mod reverse;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod view;
 
 pub use check::IndexReport;
@@ -39,7 +40,9 @@ pub(crate) use iter::decode_indexed;
 
 use super::codec::show_key;
 use super::{Key, KeyWriter};
+use crate::lsm::IndexOrigin;
 use std::fmt;
+use std::panic::Location;
 
 /// A secondary index, which finds values of type `V` by keys of type `I`. Usually a constant.
 ///
@@ -59,7 +62,7 @@ use std::fmt;
 /// const BY_NAME: Index<String, String> = Index::unique("name", |name| Some(name.to_lowercase()));
 ///
 /// let db = DB::builder_in_memory().open()?;
-/// let names = db.indexed(NAMES).with(BY_NAME).open()?;
+/// let names = db.migrate(NAMES).with(BY_NAME).open()?;
 /// names.put(&7, "Ada")?;
 /// assert_eq!(names.by(BY_NAME).get("ada")?, Some((7, "Ada".into())));
 /// assert!(names.put(&8, "ADA").is_err());
@@ -69,8 +72,14 @@ pub struct Index<V, I> {
     name: &'static str,
     is_unique: bool,
     version: u32,
-    one_key: fn(&V) -> Option<I>,
-    many_keys: fn(&V) -> Vec<I>,
+    is_verified: bool,
+    keys: KeyFunction<V, I>,
+    location: &'static Location<'static>,
+}
+
+enum KeyFunction<V, I> {
+    One(fn(&V) -> Option<I>),
+    Many(fn(&V) -> Vec<I>),
 }
 
 /// An index without its key type.
@@ -85,35 +94,51 @@ pub(super) enum IndexFunction<K, V> {
 
 impl<V, I: Key> Index<V, I> {
     /// Defines an index in which rows may share a key. It leaves out the rows for which `key` returns `None`.
+    #[track_caller]
     pub const fn new(name: &'static str, key: fn(&V) -> Option<I>) -> Self {
-        Index { name, is_unique: false, version: 1, one_key: key, many_keys: |_| Vec::new() }
+        let keys = KeyFunction::One(key);
+        Index { name, is_unique: false, version: 1, is_verified: true, keys, location: Location::caller() }
     }
 
     /// Like [`new`](Self::new), but a write fails with [`Duplicate`](crate::ErrorKind::Duplicate) if another row has
     /// the key.
     ///
     /// Uniqueness is checked at each write, so to swap the keys of two rows in a transaction, delete one row first.
+    #[track_caller]
     pub const fn unique(name: &'static str, key: fn(&V) -> Option<I>) -> Self {
         Index { is_unique: true, ..Index::new(name, key) }
     }
 
     /// Defines an index with any number of keys per row, such as tags. A scan returns a row once per distinct key.
+    #[track_caller]
     pub const fn multi(name: &'static str, keys: fn(&V) -> Vec<I>) -> Self {
-        Index { many_keys: keys, ..Index::new(name, |_| None) }
+        Index { keys: KeyFunction::Many(keys), ..Index::new(name, |_| None) }
     }
 
     /// Like [`multi`](Self::multi), but no two rows may share a key.
+    #[track_caller]
     pub const fn unique_multi(name: &'static str, keys: fn(&V) -> Vec<I>) -> Self {
         Index { is_unique: true, ..Index::multi(name, keys) }
     }
 
-    /// Sets the version, which is 1 by default. Change it whenever you change the function, to have the index rebuilt.
-    /// Without that, a change is noticed only if it gives one of the first 64 rows a new key.
+    /// Sets the version, which is 1 by default. Any other version rebuilds the index, even a lower one, and so does a
+    /// change to its key encoding or uniqueness.
     ///
-    /// Any other version rebuilds the index, even a lower one, and so does a change to its key encoding or uniqueness.
+    /// A changed function needs no new version, unless the index is [`unverified`](Self::unverified). The first time that
+    /// a build of your application opens the map, it computes the keys of every row, and rebuilds an index that differs.
+    /// On other systems than Linux, every open does that.
     #[must_use]
     pub const fn version(self, version: u32) -> Self {
         Index { version, ..self }
+    }
+
+    /// Skips the pass over all rows with which each new build verifies the index, for a map that is too large for it.
+    ///
+    /// You then have to raise the [`version`](Self::version) whenever the function's results change. Otherwise lookups
+    /// miss rows, and a unique index admits duplicates.
+    #[must_use]
+    pub const fn unverified(self) -> Self {
+        Index { is_verified: false, ..self }
     }
 
     /// Returns the name, as [`Error::index`](crate::Error::index) reports it.
@@ -122,9 +147,23 @@ impl<V, I: Key> Index<V, I> {
     }
 
     pub(crate) fn spec(&self) -> IndexSpec {
-        let Index { name, is_unique, version, .. } = *self;
+        let Index { name, is_unique, version, is_verified, location, .. } = *self;
+        let function = match self.keys {
+            KeyFunction::One(key) => key as usize,
+            KeyFunction::Many(keys) => keys as usize,
+        };
+        let source = IndexOrigin { name, location, function };
         let key_type = std::any::TypeId::of::<I>();
-        IndexSpec { name, is_unique, version, key_type, key_format: I::format_id, show_key: show_key::<I> }
+        IndexSpec {
+            name,
+            is_unique,
+            version,
+            is_verified,
+            source,
+            key_type,
+            key_format: I::format_id,
+            show_key: show_key::<I>,
+        }
     }
 
     pub(super) fn erase_key(self) -> EmitKeys<V>
@@ -132,10 +171,22 @@ impl<V, I: Key> Index<V, I> {
         V: 'static,
     {
         Box::new(move |value: &V, emit: &mut dyn FnMut(KeyWriter)| {
-            for key in (self.one_key)(value).iter().chain(&(self.many_keys)(value)) {
+            let (one, many) = match self.keys {
+                KeyFunction::One(key) => (key(value), Vec::new()),
+                KeyFunction::Many(keys) => (None, keys(value)),
+            };
+            for key in one.iter().chain(&many) {
                 emit(KeyWriter::of::<I>(key));
             }
         })
+    }
+}
+
+impl<V, I> Copy for KeyFunction<V, I> {}
+
+impl<V, I> Clone for KeyFunction<V, I> {
+    fn clone(&self) -> Self {
+        *self
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Release 0.4.0 drops this keyspace, like any index that is not declared, before it writes to the map.
 
-use super::entries::{IndexEntry, IndexSet, IndexSpec, compare, raw_key};
+use super::entries::{IndexEntry, IndexSchema, IndexSet, IndexSpec, compare, raw_key};
 use crate::base::coding::{Decoder, put_slice, put_varint};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
@@ -33,29 +33,30 @@ pub(super) fn missing_error(map: &str, cause: &Error) -> Error {
 }
 
 impl<E: Env> IndexSet<Keyspace<E>> {
-    /// Returns `None` if the map has no indexes.
     #[inline]
-    pub(super) fn reverse(&self) -> Result<Option<&Keyspace<E>>> {
-        self.reverse.as_ref().map(|reverse| reverse.as_ref().map_err(Error::clone)).transpose()
+    pub(super) fn reverse(&self) -> Result<&Keyspace<E>> {
+        self.reverse.as_ref().map_err(Error::clone)
     }
 
     pub(super) fn encode_listed(&self, row: &[u8], entries: &[IndexEntry]) -> Vec<u8> {
         let mut listed = Vec::with_capacity(entries.iter().map(|(_, entry)| entry.as_ref().len() + 8).sum());
         for (at, entry) in entries {
-            put_entry(&mut listed, self.keyspaces[*at].id(), &self.schema.specs[*at], entry.as_ref(), row);
+            put_entry(&mut listed, self.ids[*at], &self.schema.specs[*at], entry.as_ref(), row);
         }
         listed
     }
+}
 
-    /// Returns the entries of the row `row` in sorted order.
-    pub(super) fn decode_listed(&self, row: &[u8], listed: &[u8]) -> Result<Vec<IndexEntry>> {
+impl IndexSchema {
+    /// Returns the entries of the row `row` in sorted order, given the keyspace ID of each index.
+    pub(super) fn decode_listed(&self, ids: &[u32], row: &[u8], listed: &[u8]) -> Result<Vec<IndexEntry>> {
         let mut entries = Vec::new();
         let mut listed = Decoder::new(listed);
         while !listed.is_empty() {
             let Some((id, index_key)) = listed.varint().zip(listed.slice()) else { return Err(self.invalid_list(row)) };
-            let Some(at) = self.keyspaces.iter().position(|index| u64::from(index.id()) == id) else { continue };
+            let Some(at) = ids.iter().position(|known| u64::from(*known) == id) else { continue };
             let mut entry = raw_key(index_key);
-            if !self.schema.specs[at].is_unique {
+            if !self.specs[at].is_unique {
                 entry.write(row);
             }
             entries.push((at, entry));
@@ -68,8 +69,8 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     fn invalid_list(&self, row: &[u8]) -> Error {
         let message = format!(
             "the list of index entries for row {} of map {:?} is invalid; rebuild all its indexes with `without` and `with`",
-            (self.schema.show_row_key)(row),
-            self.schema.map
+            (self.show_row_key)(row),
+            self.map
         );
         Error::at_key(ErrorKind::Decode, message, row, None)
     }

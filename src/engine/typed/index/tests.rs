@@ -3,6 +3,7 @@
 use crate::lsm::Lifetime;
 use crate::typed::migrate_tests::assert_fails;
 use crate::{DB, ErrorKind, Index, IndexedMap, MapDef, Result, TransactionOptions};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 const NAMES: MapDef<u32, String> = MapDef::new("names");
@@ -10,7 +11,7 @@ const BY_NAME: Index<String, String> = Index::unique("name", |name| Some(name.to
 const BY_LETTER: Index<String, u8> = Index::multi("letter", |name| name.bytes().take(8).collect());
 
 fn indexed(db: &DB) -> Result<IndexedMap<u32, String>> {
-    db.indexed(NAMES).with(BY_LETTER).with(BY_NAME).open()
+    db.migrate(NAMES).with(BY_LETTER).with(BY_NAME).open()
 }
 
 fn open() -> (DB, IndexedMap<u32, String>) {
@@ -39,20 +40,20 @@ fn duplicates_in_a_new_index_leave_the_map_as_it_was() {
 fn no_handle_bypasses_an_index() {
     let (db, names) = open();
     assert_fails(db.map(NAMES), "has the index \"letter\"");
-    assert_fails(db.indexed(NAMES).with(BY_LETTER).open(), "has the index \"name\"");
-    assert_fails(db.indexed(NAMES).with(BY_LETTER).without("name").open(), "in use");
-    assert_fails(db.indexed(NAMES).with(BY_NAME).with(BY_NAME).open(), "declared twice");
-    assert_fails(db.indexed(NAMES).with(Index::new("a,b", |_| Some(()))).open(), "needs a name");
+    assert_fails(db.migrate(NAMES).with(BY_LETTER).open(), "has the index \"name\"");
+    assert_fails(db.migrate(NAMES).with(BY_LETTER).without("name").open(), "in use");
+    assert_fails(db.migrate(NAMES).with(BY_NAME).with(BY_NAME).open(), "declared twice");
+    assert_fails(db.migrate(NAMES).with(Index::new("a,b", |_| Some(()))).open(), "needs a name");
     assert_fails(names.by(BY_NAME.version(2)).iter().next().unwrap(), "was not declared");
     indexed(&db).unwrap();
     assert_eq!(db.keyspaces(), ["names"]);
     drop(names);
 
-    db.indexed(NAMES).without("name").without("letter").open().unwrap();
+    db.migrate(NAMES).without("name").without("letter").open().unwrap();
     db.map(NAMES).unwrap().put(&1, "Cy").unwrap();
     let before = db.snapshot();
     let names = indexed(&db).unwrap();
-    assert_fails(before.indexed(&names).by(BY_NAME).get("cy"), "began before");
+    assert_fails(before.map(&names).by(BY_NAME).get("cy"), "began before");
     assert_eq!(["ada", "cy"].map(|name| names.by(BY_NAME).get(name).unwrap().is_some()), [false, true]);
 
     assert!(db.find_keyspace("__aidb_index/1/name").is_some() && db.drop_keyspace("names").unwrap());
@@ -76,12 +77,59 @@ fn a_new_indexed_map_is_repaired_from_the_wal_alone() {
     assert_eq!(indexed(&db).unwrap().by(BY_NAME).get("ada").unwrap(), Some((1, "Ada".into())));
 }
 
+const BY_EXACT_NAME: Index<String, String> = Index::unique("name", |name| Some(name.clone()));
+
+/// Returns a database whose only name with a capital is far from both ends.
+fn with_one_capital(dir: &tempfile::TempDir) -> DB {
+    let db = DB::builder(dir).open().unwrap();
+    db.map(NAMES)
+        .unwrap()
+        .ingest((0..1000).map(|id| (id, if id == 500 { "Ada".into() } else { id.to_string() })))
+        .unwrap();
+    db.migrate(NAMES).with(BY_EXACT_NAME).open().unwrap();
+    db
+}
+
 #[test]
-fn a_changed_function_rebuilds_its_index() {
-    let (db, _) = open();
-    let upper = Index::unique("name", |name: &String| Some(name.to_uppercase()));
-    let names = db.indexed(NAMES).with(BY_LETTER).with(upper).open().unwrap();
-    assert!(names.by(upper).get("ADA").unwrap().is_some() && names.check_indexes().unwrap().is_ok());
+fn a_changed_function_is_found_in_any_row() {
+    let leaves_out = Index::unique("name", |name: &String| (name != "Ada").then(|| name.clone()));
+    let adds_key = Index::unique_multi("name", |name: &String| vec![name.clone(), name.to_lowercase()]);
+    for (changed, entries) in [(BY_NAME, 1000), (leaves_out, 999), (adds_key, 1001)] {
+        let dir = tempfile::tempdir().unwrap();
+        let db = with_one_capital(&dir);
+        let reader = DB::builder(&dir).open_read_only().unwrap();
+        assert_fails(reader.migrate(NAMES).with(changed).open(), "not built as declared");
+        reader.migrate(NAMES).with(BY_EXACT_NAME).open().unwrap();
+
+        let report = db.migrate(NAMES).with(changed).open().unwrap().check_indexes().unwrap();
+        assert!(report.is_ok() && report.entries == entries, "{report:?}");
+    }
+}
+
+#[test]
+fn each_build_verifies_once_unless_another_has_run_since() {
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    let counting = Index::unique("name", |name: &String| {
+        CALLS.fetch_add(1, Relaxed);
+        Some(name.clone())
+    });
+    let dir = tempfile::tempdir().unwrap();
+    drop(with_one_capital(&dir));
+    let calls_at_start = |index| {
+        DB::builder(&dir).open().unwrap().migrate(NAMES).with(index).open().unwrap();
+        CALLS.swap(0, Relaxed)
+    };
+
+    let again = if cfg!(target_os = "linux") { 0 } else { 1000 };
+    let starts = [counting, counting, counting.unverified(), counting, BY_EXACT_NAME, counting, counting];
+    assert_eq!(starts.map(calls_at_start), [1000, again, 0, 1000, 0, 1000, again]);
+}
+
+#[test]
+fn two_functions_cannot_maintain_an_index_at_once() {
+    let db = DB::builder_in_memory().open().unwrap();
+    let _exact = db.migrate(NAMES).with(BY_EXACT_NAME).open().unwrap();
+    assert_fails(db.migrate(NAMES).with(BY_NAME).open(), "share one `Index`");
 }
 
 #[test]
@@ -89,9 +137,9 @@ fn a_failed_write_leaves_nothing_in_its_transaction() {
     let (db, names) = open();
     let (_, mut changes) = names.watch(..).unwrap();
     let mut tx = db.transaction(TransactionOptions::default());
-    tx.indexed(&names).put(&3, "Cy").unwrap();
-    assert_eq!(assert_fails(tx.indexed(&names).put(&1, "CY"), "duplicate key \"cy\"").key(), Some(3u32));
-    assert_fails(tx.indexed(&names).put(&1, &"x".repeat(70_000)), "index a prefix");
+    tx.map(&names).put(&3, "Cy").unwrap();
+    assert_eq!(assert_fails(tx.map(&names).put(&1, "CY"), "duplicate key \"cy\"").key(), Some(3u32));
+    assert_fails(tx.map(&names).put(&1, &"x".repeat(70_000)), "index a prefix");
     tx.commit().unwrap();
 
     let report = names.check_indexes().unwrap();
@@ -111,14 +159,14 @@ fn untyped_writes_are_refused_while_the_map_has_indexes() {
 
     let db = open();
     let older = db.map(NAMES).unwrap().raw().clone();
-    db.indexed(NAMES).with(BY_NAME).open().unwrap();
+    db.migrate(NAMES).with(BY_NAME).open().unwrap();
     assert_eq!(accepted(&db, &older), [false; 4]);
     db.close().unwrap();
 
     let db = open();
     let raw = db.find_keyspace("names").unwrap();
     assert_eq!(accepted(&db, &raw), [false; 4]);
-    db.indexed(NAMES).without("name").open().unwrap();
+    db.migrate(NAMES).without("name").open().unwrap();
     assert_eq!(accepted(&db, &raw), [true; 4]);
 
     db.internal_keyspace(&format!("__aidb_index/{}/leftover", raw.id())).unwrap();
@@ -145,7 +193,7 @@ fn the_check_finds_untyped_writes_and_a_rebuild_fixes_them() {
         assert!(problems.contains(&format!("index \"name\" has {problem}")), "{problems:?}");
     }
     drop(names);
-    let rebuilt = db.indexed(NAMES).without("name").without("letter").with(BY_NAME).open().unwrap();
+    let rebuilt = db.migrate(NAMES).without("name").without("letter").with(BY_NAME).open().unwrap();
     assert!(rebuilt.check_indexes().unwrap().is_ok());
 }
 
@@ -156,7 +204,7 @@ async fn async_reads_agree_with_blocking_ones_whether_cached_or_not() {
         let db = DB::builder_in_memory().open_async().await?;
         db.map(NAMES).await?.ingest((10..20).map(|key| (key, key.to_string()))).await?;
         let names = db.migrate(NAMES.version(2)).from(1, |old: String| old + "!").with(BY_NAME).open().await?;
-        let before = db.snapshot().await?.indexed(&names);
+        let before = db.snapshot().await?.map(&names);
         for step in 0..60 {
             let key = step * 7 % 30;
             names.update(&key, move |old| old.xor(Some(format!("{key}!")))).await?;
@@ -180,7 +228,7 @@ async fn async_reads_agree_with_blocking_ones_whether_cached_or_not() {
 #[tokio::test]
 async fn async_writes_keep_their_order_even_if_cancelled() {
     let db = DB::builder_in_memory().open_async().await.unwrap();
-    let names = db.indexed(NAMES).with(BY_NAME).open().await.unwrap();
+    let names = db.migrate(NAMES).with(BY_NAME).open().await.unwrap();
     let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
     let _ = Box::pin(names.put(&1, "0")).as_mut().poll(context);
     for digit in 1..10 {

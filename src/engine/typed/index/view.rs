@@ -46,7 +46,6 @@ index_sources!(
     Indexed<Keyspace<E>>,
     Indexed<ReadOnly<E>>,
     Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>>,
-    Indexed<Scoped<'_, &Transaction<E>, E>, Keyspace<E>>,
     Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspace<E>>
 );
 

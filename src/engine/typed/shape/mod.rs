@@ -1,114 +1,159 @@
-//! The structure of `Postcard` values, which the catalog records because the values do not describe it.
+//! [`Shape`]: the structure of `Postcard` values, which the catalog records because the values do not describe it.
 //!
-//! Only real values are [traced](trace), because `Deserialize` is application code, and every way to stop it early can
-//! harm it: it may unwrap an error, hold a lock during unwinding, or keep invented data. A [`ShapeGraph`] therefore
-//! holds just the parts of a type that values have used, such as an option that was `Some`, and grows with them.
+//! A shape is a type's compile-time [schema](postcard_schema) without anything that takes up no bytes. Opening a map
+//! [compares](compare) it with the recorded one, so reads and writes need no check.
 //!
-//! A map's [`ShapeGuard`] records each new part before the first row that uses it is written. It compares the type with
-//! the record on a sample of rows when the map is opened, and on any other part when a row that uses it is first read.
+//! Releases up to 0.5.0 recorded only what they had seen of a type. Such a shape is *approximate*: a schema has to agree
+//! with it and decode every row, and then replaces it.
 //!
-//! The caller of `open` may hold a lock that application code needs, so the sample goes around such code, and an
-//! unversioned map that is known to have some has no sample. Recording the rows of an earlier release then waits for
-//! the first read or write. An `Unchecked` write must not run `Deserialize` either, so it records what `Serialize`
-//! [emits](emit). If that contradicts the record, the write marks it as disputed, and the reads find out whether one
-//! type accounts for both layouts.
-//!
-//! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
-//! correctly opens an unversioned map. The exceptions are a part that a sampled record lacks, and types that share an
-//! unversioned map by both writing to it. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
-//! `a_part_outside_the_sample_is_checked_when_it_is_used`. **Tripped by** `map_shape_not_extended`.
+//! **Invariant:** an exact record covers every schema that has opened the map, and none of them can take a value of
+//! another for something else. **Checked by** `misreading_types_are_refused` and `harmless_changes_open`.
+//! **Tripped by** `map_shape_not_extended`.
 
+mod compare;
+mod format;
 #[cfg(feature = "postcard")]
-mod emit;
-mod encoding;
-mod graph;
-mod guard;
-mod merge;
-#[cfg(all(test, feature = "postcard"))]
-mod open_tests;
-mod stored;
+mod schema;
 #[cfg(all(test, feature = "postcard"))]
 mod tests;
-#[cfg(feature = "postcard")]
-mod trace;
-mod walker;
 
-#[cfg(feature = "postcard")]
-pub(super) use encoding::{Encoding, FieldKind};
-pub(super) use graph::ShapeGraph;
-pub(crate) use guard::ShapeGuard;
-pub(super) use guard::{Emit, LoadRecord, RecordedShape, Rows, SAMPLE_ROWS};
-#[cfg(feature = "postcard")]
-pub(super) use merge::positions_conflict;
-pub use stored::StoredShapes;
+pub use format::StoredShapes;
 
-use super::fingerprint::Fingerprint;
-use std::any::TypeId;
+use compare::{Comparison, Rule};
 
-/// The depth to which values are traced on the caller's thread, because tracing needs more stack space than decoding.
-const DEPTH_MAX: usize = 128;
-/// The stack size for tracing a deeper value. Only the part that is used takes up memory.
-const STACK_BYTES_PER_LEVEL: usize = 32 << 10;
+/// Marks the content of a map, whose duplicate keys are lost if it was written as a list of pairs.
+const MAP_ENTRY: &str = "(map entry)";
 
-/// Finds the structure of the values of one type. Applications cannot name it.
+/// What a codec says about the structure of its values. Applications cannot name it.
 #[derive(Debug)]
+pub enum DeclaredShape {
+    /// The codec's ID or the values themselves describe it.
+    NotNeeded,
+    /// The type has this schema.
+    Schema(Shape),
+    /// Only the map's version stands for it.
+    Unchecked,
+}
+
+/// The first group is the whole value. Each other one is the content of an option, list, string or enum.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
-    id: fn() -> TypeId,
-    /// True if writes must not decode their values, and tracing must not drop its copies.
-    is_unchecked: bool,
-    /// Decodes a value.
-    trace: fn(&[u8], TraceLimits<'_>) -> Trace,
-    /// Decodes a value more cheaply, and drops the copy.
-    fingerprint: fn(&[u8]) -> Option<Fingerprint>,
+    groups: Vec<Group>,
+    /// The IDs of the schemas that it covers. An approximate shape has none.
+    schemas: Vec<String>,
 }
 
-/// The parts that the `Serialize` of a value emits. Applications cannot name it.
-#[derive(Debug)]
-pub struct EmittedParts(ShapeGraph);
-
-#[derive(Clone, Copy)]
-#[cfg_attr(not(feature = "postcard"), expect(dead_code))]
-struct TraceLimits<'a> {
-    /// If present, only the types that it shows to be derived are entered.
-    guide: Option<&'a ShapeGraph>,
-    /// Options, lists and enums inside more than this many others are not traced.
-    depth_max: usize,
-    /// Whether to leave a gap for each handwritten visitor that may choose its layout, and to serialize the copy.
-    is_lenient: bool,
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Group {
+    /// One for each variant, in order. An approximate shape can have none or several.
+    layouts: Vec<Layout>,
+    /// All names that the variants of an enum have had.
+    variants: Vec<String>,
 }
 
-impl TraceLimits<'_> {
-    const DEFAULT: Self = TraceLimits { guide: None, depth_max: DEPTH_MAX, is_lenient: false };
+/// Consecutive fields. Structs, tuples and newtypes add no bytes, so they are flattened and only contribute names.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Layout {
+    variant: u32,
+    variant_names: Vec<String>,
+    fields: Vec<Field>,
+    /// The position at which each current or former name starts.
+    names: Vec<(String, usize)>,
+    /// In an approximate shape, the position of any number of unknown fields.
+    gap: Option<usize>,
 }
 
-#[derive(Default)]
-struct Trace {
-    /// The parts that the value uses.
-    parts: ShapeGraph,
-    /// The parts that the copy emits, if the trace is lenient.
-    emitted: ShapeGraph,
-    is_decoded: bool,
-    /// True if the guide has kept it out of a part.
-    is_stopped: bool,
-    /// True if the depth limit has left out a part.
-    is_too_deep: bool,
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Field {
+    kind: FieldKind,
+    /// The group of the content, or 0 if there is none.
+    content: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum FieldKind {
+    Bool,
+    /// The number of bits.
+    Unsigned(u8),
+    Signed(u8),
+    Float(u8),
+    Char,
+    String,
+    List,
+    Option,
+    Enum,
+}
+
+impl DeclaredShape {
+    /// Returns the shape that has to replace the `recorded` one before this type writes, or how the two differ.
+    pub(super) fn check(&self, recorded: &Shape) -> Result<Option<Shape>, String> {
+        match self {
+            DeclaredShape::Schema(declared) => recorded.extended_by(declared),
+            DeclaredShape::Unchecked if recorded.is_exact() => {
+                Err("it has a schema, which `Unchecked` cannot be compared with".into())
+            }
+            DeclaredShape::Unchecked | DeclaredShape::NotNeeded => Ok(None),
+        }
+    }
+
+    pub(super) fn schema(&self) -> Option<&Shape> {
+        if let DeclaredShape::Schema(shape) = self { Some(shape) } else { None }
+    }
+}
+
+impl Default for Shape {
+    fn default() -> Shape {
+        Shape { groups: vec![Group::default()], schemas: Vec::new() }
+    }
 }
 
 impl Shape {
-    /// Traces a value to any depth, on a thread with a stack of the size that this needs.
-    fn trace_deep(&self, value: &[u8], limits: TraceLimits<'_>) -> Result<Trace, String> {
-        // Each level takes up at least one byte.
-        let mut depth_max = value.len().clamp(1 << 10, 1 << 13);
-        loop {
-            let thread = std::thread::Builder::new().name("aidb-shape".into());
-            let thread = thread.stack_size(depth_max.saturating_mul(STACK_BYTES_PER_LEVEL));
-            let trace = || (self.trace)(value, TraceLimits { guide: None, depth_max, ..limits });
-            match std::thread::scope(|scope| thread.spawn_scoped(scope, trace).map(|thread| thread.join())) {
-                Ok(Ok(trace)) if trace.is_too_deep => depth_max = depth_max.saturating_mul(4),
-                Ok(Ok(trace)) if trace.is_decoded => return Ok(trace),
-                Ok(_) => return Err("it does not decode on another thread".into()),
-                Err(cause) => return Err(format!("cannot start a thread for it: {cause}")),
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups[0].layouts.is_empty()
+    }
+
+    pub(super) fn is_exact(&self) -> bool {
+        !self.schemas.is_empty()
+    }
+
+    /// Returns the shape for rows that could not all be checked, which the next open therefore checks again.
+    pub(super) fn into_approximate(self) -> Shape {
+        Shape { schemas: Vec::new(), ..self }
+    }
+
+    /// Returns the record after the exact shape `new` has been accepted, unless it covers that already.
+    pub(super) fn extended_by(&self, new: &Shape) -> Result<Option<Shape>, String> {
+        if !self.is_exact() {
+            return self.check_agrees(new).map(|()| Some(new.clone()));
+        }
+        if new.schemas.iter().all(|schema| self.schemas.contains(schema)) {
+            return Ok(None);
+        }
+
+        let comparison = Comparison::run(self, new, Rule::Extends)?;
+        let mut extended = new.clone();
+        add_missing(&mut extended.schemas, &self.schemas);
+        // A release that still has the former names may write again, so they must keep their positions.
+        for (old, new) in comparison.paired_groups() {
+            let (old, new) = (&self.groups[old], &mut extended.groups[new]);
+            add_missing(&mut new.variants, &old.variants);
+            for (old, new) in old.layouts.iter().zip(&mut new.layouts) {
+                add_missing(&mut new.variant_names, &old.variant_names);
+                add_missing(&mut new.names, &old.names);
             }
         }
+        Ok(Some(extended))
+    }
+
+    /// Fails if the shape `reader` could decode a value of this one as something else.
+    pub(super) fn check_agrees(&self, reader: &Shape) -> Result<(), String> {
+        Comparison::run(self, reader, Rule::Agrees).map(drop)
+    }
+}
+
+fn add_missing<T: Clone + PartialEq>(list: &mut Vec<T>, items: &[T]) {
+    if list != items {
+        let missing = Vec::from_iter(items.iter().filter(|item| !list.contains(item)).cloned());
+        list.extend(missing);
     }
 }

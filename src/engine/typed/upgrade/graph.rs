@@ -1,157 +1,190 @@
 //! [`StepGraph`]: the steps of all maps in an upgrade, as edges between definitions.
 //!
-//! A stored row enters at the definition that it has, follows *every* step that starts there, and ends at a declared
-//! one. Splits, merges and skipped releases need no further rules. No step may start at a declared definition, so the
-//! stored versions alone decide which steps run, and none can run again after the upgrade.
+//! The rows at a definition are those that are stored there, or else what the steps that end there make of the rows at
+//! their starts. Splits, merges and skipped releases need no further rules, and the order of the declarations plays no
+//! part. Only a copy may start at a declared definition, so no other step can run again after the upgrade.
 
-use super::{MapDeclaration, StepRef, StepTypes};
+use super::steps::{RowMerge, Step, StepKind};
 use crate::base::concat_map::ConcatMap;
+use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedMap;
-use crate::base::{Error, Result};
-use crate::typed::MapMismatch;
+use crate::base::{Error, ErrorKind, Result};
 use crate::typed::catalog::MapTypes;
-use crate::typed::open::check_definition;
+use crate::typed::open::MapRequest;
 
 /// The name and version of a definition.
-type Definition<'a> = (&'a str, u32);
+pub(super) type Node<'a> = (&'a str, u32);
 
-/// Where a row goes from some definition.
-pub(super) enum Route<'a> {
-    /// Into the declared map at this position.
-    Output(usize),
-    /// Through each of these steps.
-    Steps(Vec<(StepRef<'a>, Route<'a>)>),
+/// A step, with the position of the declaration that has it.
+#[derive(Clone, Copy)]
+pub(super) struct Edge<'a> {
+    pub(super) owner: usize,
+    pub(super) step: &'a Step<'a>,
 }
 
-impl<'a> Route<'a> {
-    /// Returns the positions of the declared maps at which it ends.
-    pub(super) fn targets(&self) -> Vec<usize> {
-        match self {
-            Route::Output(at) => vec![*at],
-            Route::Steps(steps) => steps.iter().concat_map(|(_, rest)| rest.targets()).collect(),
-        }
+impl<'a> Edge<'a> {
+    pub(super) fn from(self) -> Node<'a> {
+        node(&self.step.from)
     }
 
-    /// Returns the names of the maps that it leads through or to.
-    pub(super) fn map_names(&self) -> Vec<&'a str> {
-        let Route::Steps(steps) = self else { return Vec::new() };
-        steps.iter().concat_map(|(step, rest)| rest.map_names().into_iter().chain([&*step.types.to.name])).collect()
+    pub(super) fn to(self) -> Node<'a> {
+        node(&self.step.to)
     }
 
-    pub(super) fn keeps_keys(&self) -> bool {
-        match self {
-            Route::Output(_) => true,
-            Route::Steps(steps) => steps.iter().all(|(step, rest)| step.types.keeps_keys && rest.keeps_keys()),
-        }
+    /// Returns true if it writes to another map, and leaves its source alone.
+    pub(super) fn is_copy(self) -> bool {
+        self.step.kind == StepKind::Convert && self.from().0 != self.to().0
+    }
+
+    pub(super) fn is_move(self) -> bool {
+        self.step.kind == StepKind::Move
     }
 }
 
 pub(super) struct StepGraph<'a> {
-    pub(super) declarations: &'a [MapDeclaration<'a>],
+    pub(super) declarations: &'a [MapRequest<'a>],
     /// The position of each declaration, by name.
     positions: SortedMap<&'a str, usize>,
-    /// The steps by their start, each with the position of its declaration.
-    steps: SortedMap<Definition<'a>, Vec<(usize, StepRef<'a>)>>,
+    /// Sorted by their starts.
+    pub(super) edges: Vec<Edge<'a>>,
 }
 
-fn definition(types: &MapTypes) -> Definition<'_> {
+pub(super) fn node(types: &MapTypes) -> Node<'_> {
     (&types.name, types.version())
 }
 
-fn invalid_step((name, version): Definition<'_>, problem: &str) -> Error {
+fn invalid_step((name, version): Node<'_>, problem: &str) -> Error {
     Error::invalid_argument(format_args!("the step from version {version} of map {name:?} {problem}"))
 }
 
 impl<'a> StepGraph<'a> {
-    /// Fails unless every step leads to its declared definition, through steps whose types fit together.
-    pub(super) fn new(declarations: &'a [MapDeclaration<'a>]) -> Result<Self> {
-        let mut graph = StepGraph { declarations, positions: SortedMap::new(), steps: SortedMap::new() };
-        for (at, MapDeclaration { types, .. }) in declarations.iter().enumerate() {
-            if graph.positions.insert(&types.name, at).is_some() {
+    /// Fails unless every step leads to a declared definition, through steps whose types fit together.
+    pub(super) fn new(declarations: &'a [MapRequest<'a>]) -> Result<Self> {
+        let mut graph = StepGraph { declarations, positions: SortedMap::new(), edges: Vec::new() };
+        for (owner, MapRequest { types, steps, .. }) in declarations.iter().enumerate() {
+            if graph.positions.insert(&types.name, owner).is_some() {
                 return Err(Error::invalid_argument(format_args!("map {:?} is declared twice", types.name)));
             }
+            graph.edges.extend(steps.iter().map(|step| Edge { owner, step }));
         }
+        graph.edges.order_by_key(|edge| (edge.from(), edge.to()));
 
-        let all_steps =
-            || (0..).zip(declarations).concat_map(|(at, map)| map.steps.iter().map(move |step| (at, *step)));
-        for (at, step) in all_steps() {
-            graph.add(at, step)?;
+        for edge in &graph.edges {
+            graph.check_start(*edge)?;
         }
         let mut visited = SortedMap::new();
-        for (_, step) in all_steps() {
-            graph.check_no_cycle(definition(&step.types.from), &mut visited)?;
+        for edge in &graph.edges {
+            graph.check_no_cycle(edge.from(), &mut visited)?;
         }
-        for (at, step) in all_steps() {
-            graph.check_output(at, step.types)?;
+        for edge in &graph.edges {
+            graph.check_output(*edge)?;
+        }
+        for merge in graph.merges() {
+            graph.check_merge(merge)?;
         }
         Ok(graph)
     }
 
-    fn add(&mut self, at: usize, step: StepRef<'a>) -> Result<()> {
-        let (from, to) = (definition(&step.types.from), definition(&step.types.to));
-        if from.1 == 0 {
-            return Err(invalid_step(from, "can never run, because versions start at 1"));
-        }
-        if self.declared_at(from).is_some() {
-            return Err(invalid_step(from, "starts at the declared version; raise that with `MapDef::version`"));
-        }
-        if self.steps_from(from).iter().any(|(_, other)| other.types.to.name == to.0) {
-            let problem = format!(
-                "to map {:?} is declared twice; each row goes through every step, so declare it on only one builder",
-                to.0
-            );
-            return Err(invalid_step(from, &problem));
-        }
-        check_definition(&step.types.from)?;
-        self.steps.entry(from).or_default().push((at, step));
-        Ok(())
+    fn check_start(&self, edge: Edge<'a>) -> Result<()> {
+        let (from, to) = (edge.from(), edge.to());
+        let problem = if from.1 == 0 {
+            "can never run, because versions start at 1".into()
+        } else if edge.is_move() && from.0 == to.0 {
+            "moves its rows to the same map; use `convert`".into()
+        } else if self.declared_at(from).is_some() && !edge.is_copy() {
+            "starts at the declared version; raise that with `MapDef::version`".into()
+        } else if self.edges_from(from).iter().filter(|other| other.to().0 == to.0).count() > 1 {
+            format!("to map {:?} is declared twice; each row goes through every step, so declare it only once", to.0)
+        } else {
+            return edge.step.from.validate();
+        };
+        Err(invalid_step(from, &problem))
     }
 
     /// `visited` is false for the definitions on the current path.
-    fn check_no_cycle(&self, from: Definition<'a>, visited: &mut SortedMap<Definition<'a>, bool>) -> Result<()> {
+    fn check_no_cycle(&self, from: Node<'a>, visited: &mut SortedMap<Node<'a>, bool>) -> Result<()> {
         match visited.get(&from) {
             Some(true) => return Ok(()),
             Some(false) => return Err(invalid_step(from, "leads back to that version")),
             None => visited.insert(from, false),
         };
-        for (_, step) in self.steps_from(from) {
-            self.check_no_cycle(definition(&step.types.to), visited)?;
+        for edge in self.edges_from(from) {
+            self.check_no_cycle(edge.to(), visited)?;
         }
         visited.insert(from, true);
         Ok(())
     }
 
-    /// Compares the output of a step of the declaration `at` with what the following steps or that map expect.
-    fn check_output(&self, at: usize, step: &'a StepTypes) -> Result<()> {
-        let to = definition(&step.to);
+    /// Compares the output of a step with what the following steps or its map expect.
+    fn check_output(&self, edge: Edge<'a>) -> Result<()> {
+        let (step, to) = (edge.step, edge.to());
         // `from` has the declared name and codec, which a later step may have changed.
+        let converts = self.declarations[edge.owner].steps.iter().any(|step| step.kind != StepKind::Values);
         let hint = "; before a change of name or codec, write `from` as `convert`";
-        let hint = if step.keeps_keys && self.declarations[at].converts_rows() { hint } else { "" };
-        if self.declared_at(to) != Some(at) && !self.steps_from(to).iter().any(|(owner, _)| *owner == at) {
-            return Err(Error::invalid_argument(self.describe_missing_step(at, to) + hint));
+        let hint = if step.kind == StepKind::Values && converts { hint } else { "" };
+
+        let declaration = self.position(to.0);
+        let continues = self.edges_from(to).iter().any(|next| declaration.is_none() || !next.is_copy());
+        if self.declared_at(to).is_none() && !continues {
+            return Err(Error::invalid_argument(
+                self.describe_missing_step(declaration.unwrap_or(edge.owner), to) + hint,
+            ));
         }
 
-        let Some([_, output, declared]) = step.rust_types else { return Ok(()) };
+        if edge.from().0 != to.0 && !self.leads_to(to, edge.owner) {
+            let owner = &self.declarations[edge.owner].types.name;
+            return Err(invalid_step(
+                edge.from(),
+                &format!("does not lead to map {owner:?}; declare it on its own map"),
+            ));
+        }
+
         let misfit = |returned: &str, expected: &str, hint: &str| {
             let problem = format!("returns `{returned}`, but version {} has the type `{expected}`{hint}", to.1);
-            Err(invalid_step(definition(&step.from), &problem))
+            Err(invalid_step(edge.from(), &problem))
         };
-        for (reader, next) in self.readers(to) {
-            let input = next.and_then(|next| next.rust_types).map_or(declared, |[input, ..]| input);
-            if output.0 != input.0 {
-                return misfit(output.1, input.1, "");
+        let declared = self.declared_at(to).map(|at| (&self.declarations[at].types, self.declarations[at].value_type));
+        let next = self.edges_from(to).iter().map(|next| (&next.step.from, Some(next.step.input)));
+        for (reader, input) in next.chain(declared) {
+            if let Some(input) = input.filter(|input| input.id != step.output.id) {
+                return misfit(step.output.name, input.name, "");
             }
-            if step.to.values.codec != reader.values.codec {
-                return misfit(&step.to.values.codec, &reader.values.codec, hint);
+            if step.to.codec != reader.codec {
+                return misfit(&step.to.codec, &reader.codec, hint);
             }
         }
 
-        let key_readers = if step.keeps_keys { Vec::new() } else { self.key_readers(to) };
+        let key_readers = if step.kind == StepKind::Values { Vec::new() } else { self.key_readers(to) };
         let other_keys = key_readers.into_iter().find(|reader| reader.keys != step.to.keys);
         other_keys.map_or(Ok(()), |reader| misfit(&step.to.keys, &reader.keys, ""))
     }
 
-    fn declared_at(&self, (name, version): Definition<'a>) -> Option<usize> {
+    fn leads_to(&self, from: Node<'a>, declaration: usize) -> bool {
+        self.declared_at(from) == Some(declaration)
+            || self.edges_from(from).iter().any(|edge| self.leads_to(edge.to(), declaration))
+    }
+
+    fn check_merge(&self, merge: &'a RowMerge<'a>) -> Result<()> {
+        let at = node(&merge.types);
+        let problem = match self.edges_to(at).next() {
+            None => "but no step leads there",
+            Some(edge) if edge.step.output.id != merge.value_type.id || edge.step.to.codec != merge.types.codec => {
+                "with other types than its steps return"
+            }
+            Some(_) if self.merges().filter(|other| node(&other.types) == at).count() > 1 => "twice",
+            Some(_) => return Ok(()),
+        };
+        let (name, version) = at;
+        Err(Error::invalid_argument(format_args!(
+            "a merge is declared for version {version} of map {name:?} {problem}"
+        )))
+    }
+
+    pub(super) fn merges(&self) -> impl Iterator<Item = &'a RowMerge<'a>> {
+        self.declarations.iter().concat_map(|declaration| &declaration.merges)
+    }
+
+    pub(super) fn declared_at(&self, (name, version): Node<'a>) -> Option<usize> {
         self.position(name).filter(|at| self.declarations[*at].types.version() == version)
     }
 
@@ -159,58 +192,56 @@ impl<'a> StepGraph<'a> {
         self.positions.get(&name).copied()
     }
 
-    fn steps_from(&self, from: Definition<'a>) -> &[(usize, StepRef<'a>)] {
-        self.steps.get(&from).map_or(&[], Vec::as_slice)
+    pub(super) fn edges_from(&self, from: Node<'a>) -> &[Edge<'a>] {
+        let rest = &self.edges[self.edges.partition_point(|edge| edge.from() < from)..];
+        &rest[..rest.partition_point(|edge| edge.from() == from)]
     }
 
-    /// Returns the definitions that decode the values at `from`, each with its step unless it is a declared one.
-    pub(super) fn readers(&self, from: Definition<'a>) -> Vec<(&'a MapTypes, Option<&'a StepTypes>)> {
-        let declared = self.declared_at(from).map(|at| (self.declarations[at].types, None));
-        self.steps_from(from).iter().map(|(_, step)| (&step.types.from, Some(step.types))).chain(declared).collect()
+    pub(super) fn edges_to(&self, to: Node<'a>) -> impl Iterator<Item = Edge<'a>> {
+        self.edges.iter().copied().filter(move |edge| edge.to() == to)
+    }
+
+    /// Returns `from` and the later versions of its map that steps lead to.
+    pub(super) fn lineage(&self, from: Node<'a>) -> impl Iterator<Item = Node<'a>> {
+        let next = |at: &Node<'a>| self.edges_from(*at).iter().map(|edge| edge.to()).find(|to| to.0 == at.0);
+        std::iter::successors(Some(from), next)
+    }
+
+    /// Returns the steps that move the rows at `from` to other maps, at once or after other steps.
+    pub(super) fn moves_from(&self, from: Node<'a>) -> impl Iterator<Item = Edge<'a>> {
+        self.lineage(from).concat_map(|at| self.edges_from(at)).copied().filter(|edge| edge.is_move())
+    }
+
+    /// Returns true if the map stays at the definition `at`, because only copies start there.
+    pub(super) fn stays_at(&self, at: Node<'a>) -> bool {
+        self.edges_from(at).iter().all(|edge| edge.is_copy())
     }
 
     /// Returns the definitions that decode the keys at `from`.
-    pub(super) fn key_readers(&self, from: Definition<'a>) -> Vec<&'a MapTypes> {
-        let key_readers = |(reader, step): (&'a MapTypes, Option<&'a StepTypes>)| match step {
-            Some(step) if step.keeps_keys => self.key_readers(definition(&step.to)),
-            _ => vec![reader],
+    pub(super) fn key_readers(&self, from: Node<'a>) -> Vec<&'a MapTypes> {
+        let of_step = |edge: &Edge<'a>| match edge.step.kind {
+            StepKind::Values => self.key_readers(edge.to()),
+            StepKind::Convert | StepKind::Move => vec![&edge.step.from],
         };
-        self.readers(from).into_iter().concat_map(key_readers).collect()
+        let declared = self.declared_at(from).map(|at| &self.declarations[at].types);
+        self.edges_from(from).iter().concat_map(of_step).chain(declared).collect()
     }
 
-    /// Returns the route of the rows that are stored at `from`, which must reach the declaration `at`.
-    pub(super) fn route_to(&self, at: usize, from: Definition<'a>) -> Result<Route<'a>> {
-        let route = self.route(from);
-        if route.targets().contains(&at) {
-            return Ok(route);
-        }
-
-        let MapDeclaration { types, steps, .. } = &self.declarations[at];
-        let mut known = steps.iter().map(|step| &step.types.from).chain([*types]);
-        let declared = known.rfind(|types| types.name == from.0).unwrap_or(types).version();
-        Err(Error::mismatch(MapMismatch::Version { stored: from.1, declared }, self.describe_missing_step(at, from)))
+    /// Returns the error for rows that are stored at `from`, and that no step takes to the declaration `at`.
+    pub(super) fn missing_step(&self, at: usize, from: Node<'a>) -> Error {
+        let starts = self.edges.iter().map(|edge| edge.from()).filter(|start| start.0 == from.0);
+        let own = node(&self.declarations[at].types);
+        let declared = if own.0 == from.0 { own.1 } else { starts.map(|start| start.1).max().unwrap_or(own.1) };
+        Error::new(ErrorKind::VersionMismatch { stored: from.1, declared }, self.describe_missing_step(at, from))
     }
 
-    /// Returns true if steps lead from `from` both to the declaration `at` and to another one.
-    pub(super) fn splits(&self, at: usize, from: Definition<'a>) -> bool {
-        let targets = self.route(from).targets();
-        targets.contains(&at) && targets.iter().any(|target| *target != at)
-    }
-
-    fn route(&self, from: Definition<'a>) -> Route<'a> {
-        let steps = self.steps_from(from).iter().map(|(_, step)| (*step, self.route(definition(&step.types.to))));
-        self.declared_at(from).map_or_else(|| Route::Steps(steps.collect()), Route::Output)
-    }
-
-    fn describe_missing_step(&self, at: usize, (name, from): Definition<'_>) -> String {
-        let (target, declared) = definition(self.declarations[at].types);
+    fn describe_missing_step(&self, at: usize, (name, from): Node<'_>) -> String {
+        let (target, declared) = node(&self.declarations[at].types);
         let (goal, remedy) = if name == target {
             let newer = if from > declared { "run the newer program, or " } else { "" };
-            let has_moved = !self.steps_from((target, from)).is_empty();
-            let moved = if has_moved { ", or a `convert` that writes nothing if all its rows move" } else { "" };
-            (format!("version {declared}"), format!("{newer}add one with `.from({from}, ..)`{moved}"))
+            (format!("version {declared}"), format!("{newer}add one with `.from({from}, ..)`"))
         } else {
-            (format!("map {target:?}"), "add one with `convert`, or declare both maps in one `upgrade`".into())
+            (format!("map {target:?}"), "add one with `convert` or `move_from`".into())
         };
         format!("map {name:?} cannot be migrated to {goal}, because there is no step from version {from}; {remedy}")
     }

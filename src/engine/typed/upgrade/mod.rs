@@ -3,7 +3,7 @@
 //! An upgrade runs on the caller's thread, and never changes a row in place:
 //!
 //! 1. Lock the maps, and compare them with their declarations (`plan`). Usually nothing differs, and they just open.
-//! 2. Shut out all writers of the maps that change. Pass each of their rows through its steps once (`steps`, `graph`),
+//! 2. Shut out all writers of the maps that change. Pass their rows through the steps (`steps`, `graph`, `rows`),
 //!    and `build` writes the results and their index entries to the tables of new keyspaces.
 //! 3. Switch to those keyspaces, and add the new catalog records, in one MANIFEST edit (`switch`).
 //!
@@ -15,8 +15,11 @@
 
 mod build;
 mod graph;
+#[cfg(test)]
+mod history_tests;
 mod old_state;
 mod plan;
+mod rows;
 mod set;
 mod steps;
 mod switch;
@@ -28,33 +31,18 @@ pub use set::MapSet;
 pub use steps::StepOutput;
 
 pub(crate) use set::{AssembleMaps, MapRequests};
-pub(super) use steps::{MigrationStep, RowSink, StepRef, StepTypes, convert_row};
+pub(super) use steps::{RowMerge, RustType, Step, StepKind};
 pub(super) use switch::MapSwitch;
 
-use super::catalog::MapTypes;
-use super::index::{IndexSchema, IndexSpec};
-use super::open::{LockedMap, OpenedMap, check_compatibility, check_definition};
-use crate::base::concat_map::ConcatMap;
-use crate::base::{Error, ErrorKind, Result};
+use super::open::{LockedMap, MapRequest, OpenedMap};
+use crate::base::{Error, ErrorKind, Result, logging};
 use crate::env::Env;
 use crate::lsm::{Engine, Keyspace, KeyspaceOptions};
-use graph::StepGraph;
-use plan::{MapPlan, Planner, UpgradePlan};
-use std::sync::Arc;
+use graph::{Node, StepGraph};
+use plan::{Planner, UpgradePlan};
 
 /// Opening takes two passes, and another whenever a concurrent call with other declarations gets in between.
 const PASSES_MAX: usize = 16;
-
-/// What a program declares about a map.
-pub(super) struct MapDeclaration<'a> {
-    pub(super) types: &'a MapTypes,
-    pub(super) steps: Vec<StepRef<'a>>,
-    pub(super) indexes: Option<&'a Arc<IndexSchema>>,
-    pub(super) removed_indexes: &'a [String],
-    pub(super) resets_shape: bool,
-    /// True for `copy_map`, which does not open the map and knows nothing of its indexes.
-    pub(super) is_copy: bool,
-}
 
 /// What an earlier pass of the same call has done.
 #[derive(Clone)]
@@ -69,60 +57,25 @@ pub(super) enum EarlierPass {
 /// The maps that a call involves. The declared ones come first, and those that do not exist are `None`.
 type LockedMaps<'a, E> = Vec<Option<LockedMap<'a, E>>>;
 
-impl MapDeclaration<'_> {
-    pub(super) fn specs(&self) -> &[IndexSpec] {
-        self.indexes.map_or(&[], |schema| &schema.specs)
-    }
-
-    /// Returns the list for the map's record.
-    pub(super) fn index_names(&self) -> Option<Vec<String>> {
-        let names = Vec::from_iter(self.specs().iter().map(|spec| spec.name.to_owned()));
-        (!names.is_empty()).then_some(names)
-    }
-
-    fn converts_rows(&self) -> bool {
-        self.steps.iter().any(|step| !step.types.keeps_keys)
-    }
-
-    fn has_step_from(&self, name: &str) -> bool {
-        self.steps.iter().any(|step| step.types.from.name == name)
-    }
-
-    /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
-    fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
-        let name = &self.types.name;
-        check_definition(self.types)?;
-        if self.types.version() > 1 {
-            check_compatibility(db, name, "a version above 1")?;
-        }
-        if let Some(schema) = self.indexes.filter(|schema| !schema.specs.is_empty()) {
-            schema.validate()?;
-            check_compatibility(db, name, "an index")?;
-        }
-        Ok(())
-    }
-}
-
 /// Opens the declared maps, after upgrading them together if necessary.
-pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_>]) -> Result<Vec<OpenedMap<E>>> {
+pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapRequest<'_>]) -> Result<Vec<OpenedMap<E>>> {
     for declaration in declarations {
         declaration.validate(db)?;
     }
-    let graph = StepGraph::new(declarations)?;
     let _allowed = db.leave_closure();
 
     // An upgrade replaces the keyspaces and their locks, so the maps are opened in another pass.
     let mut earlier = EarlierPass::None;
     for _ in 0..PASSES_MAX {
-        let opened = with_plan(db, &graph, &earlier.clone(), &mut |maps, plan| {
-            if !plan.maps.iter().any(MapPlan::changes_map) {
+        let opened = with_plan(db, declarations, &earlier.clone(), &mut |graph, maps, plan| {
+            if !plan.has_changes() {
                 let pairs = plan.maps.into_iter().zip(maps);
                 let opened = pairs.map(|(plan, map)| plan.open(map.expect("it exists"), &earlier));
                 return opened.collect::<Result<_>>().map(Some);
             }
 
-            let is_optional = plan.maps.iter().all(|plan| !plan.changes_map() || plan.only_adds_reverse_index());
-            earlier = match build::upgrade(db, maps, plan) {
+            let is_optional = plan.only_adds_reverse_indexes();
+            earlier = match build::upgrade(graph, maps, plan) {
                 Ok(()) => EarlierPass::Upgraded,
                 Err(error) if is_optional && leaves_reads_possible(&error) => EarlierPass::LacksReverseIndex(error),
                 Err(error) => return Err(error),
@@ -141,34 +94,28 @@ pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_
     )))
 }
 
-/// Runs the steps of a [copy](MapDeclaration::is_copy). Returns false if there are no rows to move.
-pub(super) fn copy<E: Env>(db: &Engine<E>, declaration: MapDeclaration<'_>) -> Result<bool> {
-    let declarations = [declaration];
-    let graph = StepGraph::new(&declarations)?;
-    with_plan(db, &graph, &EarlierPass::None, &mut |maps, plan| match plan.maps[0].changes_map() {
-        true => build::upgrade(db, maps, plan).map(|()| true),
-        false => Ok(false),
-    })
+fn log_step(from: Node<'_>, to: Node<'_>) {
+    logging::info!(map = %from.0, from = %from.1, to_map = %to.0, to = %to.1, "migrating a map");
 }
 
 fn leaves_reads_possible(error: &Error) -> bool {
     error.damaged_file().is_some() || matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::InvalidArgument)
 }
 
-type UsePlan<'f, E, T> = &'f mut dyn for<'a> FnMut(LockedMaps<'a, E>, UpgradePlan<'a, E>) -> Result<T>;
+type UsePlan<'f, E, T> = &'f mut dyn for<'a> FnMut(&StepGraph<'a>, LockedMaps<'a, E>, UpgradePlan<'a, E>) -> Result<T>;
 
 /// Locks the declared maps and those that their steps start from, and calls `body` with the plan for them.
 fn with_plan<E: Env, T>(
     db: &Engine<E>,
-    graph: &StepGraph<'_>,
+    declarations: &[MapRequest<'_>],
     earlier: &EarlierPass,
     body: UsePlan<'_, E, T>,
 ) -> Result<T> {
-    let declarations = graph.declarations;
-    let mut involved = Vec::from_iter(declarations.iter().map(|declaration| declaration.types));
-    for step in declarations.iter().concat_map(|declaration| &declaration.steps) {
-        if !involved.iter().any(|types| types.name == step.types.from.name) {
-            involved.push(&step.types.from);
+    let graph = &StepGraph::new(declarations)?;
+    let mut involved = Vec::from_iter(declarations.iter().map(|declaration| &declaration.types));
+    for edge in &graph.edges {
+        if !involved.iter().any(|types| types.name == edge.from().0) {
+            involved.push(&edge.step.from);
         }
     }
 
@@ -178,7 +125,8 @@ fn with_plan<E: Env, T>(
 
     // A new map that is opened together with others must not exist unless their upgrade succeeds.
     let exists = |name: &str| involved.len() == 1 || db.find_keyspace(name).is_some();
-    let open = |types: &&MapTypes| exists(&types.name).then(|| db.keyspace(&types.name, KeyspaceOptions::default()));
+    let open =
+        |types: &&super::MapTypes| exists(&types.name).then(|| db.keyspace(&types.name, KeyspaceOptions::default()));
     let keyspaces = involved.iter().map(|types| open(types).transpose()).collect::<Result<Vec<_>>>()?;
 
     // A plain open may hold up the async write queue, so it must not wait for a long job.
@@ -191,6 +139,6 @@ fn with_plan<E: Env, T>(
 
     let locked = keyspaces.iter().zip(&involved).map(|(rows, types)| Some(LockedMap::new(db, rows.as_ref()?, types)));
     let mut maps = locked.map(Option::transpose).collect::<Result<LockedMaps<'_, E>>>()?;
-    let plan = Planner { db, graph, maps: &mut maps, earlier }.plan()?;
-    body(maps, plan)
+    let plan = Planner { db, graph, names: &involved, maps: &mut maps, earlier }.plan()?;
+    body(graph, maps, plan)
 }

@@ -1,28 +1,27 @@
-//! [`OldState`]: the maps as they were before an upgrade, for its steps to read.
+//! The maps that the steps of an upgrade read: as they were stored, or as other steps make them.
 
-use crate::base::{Error, Result};
+use super::graph::node;
+use super::rows::RowFlow;
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
-use crate::lsm::MapHandles;
 use crate::lsm::db_iter::Bounds;
-use crate::lsm::{ByteRange, DbIterator, Engine, Readable, Sealed, Snapshot, Value};
-use crate::typed::catalog::{MapTypes, StoredMap};
-use crate::typed::context::{open_guard, scan};
-use crate::typed::shape::ShapeGuard;
-use crate::typed::{MapContext, MapMismatch};
+use crate::lsm::{ByteRange, DbIterator, Readable, Sealed, Snapshot, Value};
+use crate::typed::MapContext;
+use crate::typed::catalog::{MapTypes, StoredMap, check_formats};
+use crate::typed::map::MapSettings;
 use std::any::TypeId;
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const REMEDY: &str = "give `old` the definition that is stored, which `map_version` finds";
+/// The name, settings and Rust types of a definition.
+pub(super) type DefinitionId<Name> = (Name, MapSettings, TypeId);
+pub(super) type OldMap = (Arc<MapContext>, OldRows);
+pub(super) type OpenedOldMaps = RefCell<Vec<(DefinitionId<String>, OldMap)>>;
 
-/// The name, declared version and Rust types of a definition.
-type DefinitionId<Name> = (Name, Option<u32>, TypeId);
-type OldMap = (Arc<MapContext>, OldRows);
-
-/// An [`OldState`] without its environment type.
-pub(in crate::typed) trait OldMaps {
+/// A [`RowFlow`] without its environment type.
+pub(super) trait OldMaps {
     fn open(&self, identity: DefinitionId<&str>, types: &dyn Fn() -> MapTypes) -> Result<OldMap>;
 }
 
@@ -86,68 +85,66 @@ impl fmt::Debug for OldRows {
     }
 }
 
-pub(super) struct OldState<'a, E: Env> {
-    db: &'a Engine<E>,
-    /// The maps that rows pass through or reach in this upgrade.
-    new_names: Vec<&'a str>,
-    /// Taken on first use, because it keeps the old versions of other maps' rows on disk.
-    snapshot: OnceCell<Snapshot<E>>,
-    opened: RefCell<Vec<(DefinitionId<String>, OldMap)>>,
-}
+impl<E: Env> RowFlow<'_, '_, E> {
+    fn old_rows(&self, types: &MapTypes) -> Result<SnapshotRows<E>> {
+        types.validate()?;
+        if let Some(edge) = self.edges.iter().find(|edge| edge.to() == node(types)) {
+            let keys = &self.graph.key_readers(edge.to())[0].keys;
+            check_reads_output(types, keys, &edge.step.to)?;
+            return Ok(SnapshotRows {
+                snapshot: self.moment.latest(&self.save_for_reading(edge.to())?)?,
+                exists: true,
+            });
+        }
 
-impl<'a, E: Env> OldState<'a, E> {
-    pub(super) fn new(db: &'a Engine<E>, new_names: Vec<&'a str>) -> Self {
-        OldState { db, new_names, snapshot: OnceCell::new(), opened: RefCell::default() }
-    }
-
-    fn check_and_open(&self, types: &MapTypes) -> Result<OldMap> {
-        let name = &*types.name;
-        let snapshot = self.snapshot.get_or_init(|| self.db.snapshot());
+        let (name, snapshot) = (&*types.name, &self.moment.snapshot);
         let Some(keyspace) = self.db.find_keyspace(name) else {
             // Had the user not skipped a release, the map would have rows.
-            if self.new_names.contains(&name) {
-                let what = format!("map {name:?} does not exist yet, because this upgrade makes it from another one");
-                return Err(Error::mismatch(MapMismatch::Moved, format_args!("{what}; {REMEDY}")));
+            if let Some(edge) = self.edges.iter().find(|edge| edge.to().0 == name) {
+                return Err(unavailable(types, edge.to().1));
             }
-            let rows = SnapshotRows { snapshot: snapshot.clone(), exists: false };
-            return Ok((Arc::new(MapContext::unguarded(name)), OldRows(Arc::new(rows))));
+            return Ok(SnapshotRows { snapshot: snapshot.clone(), exists: false });
         };
 
         let (rows, catalog) = (snapshot.of(&keyspace)?, snapshot.of(&self.db.catalog()?)?);
-        if let Some(record) = types.read_record(&catalog, keyspace.id())? {
-            record.check_ready(name)?;
-            let (stored, declared) = (record.version, types.version());
-            if stored != declared {
-                let what = format!("map {name:?} is at version {stored}, but a step reads it as version {declared}");
-                return Err(Error::mismatch(
-                    MapMismatch::Version { stored, declared },
-                    format_args!("{what}; {REMEDY}"),
-                ));
-            }
-            types.check(&StoredMap { name, id: keyspace.id(), rows: &rows, catalog: &catalog }, &record)?;
-        } else {
-            keyspace.recorded_version().map_or(Ok(()), |stored| types.check_version(stored))?;
-            types.check_existing_data(&rows)?;
-        }
-
-        let shape = types.values.shape.map(|shape| {
-            let guard = ShapeGuard::new(name, types.version(), shape, types.is_strict());
-            open_guard(&guard, &keyspace, &|| scan(rows.iter()), &MapHandles::default(), true)?;
-            Ok::<_, Error>(Arc::new(guard))
-        });
-        let context = MapContext { shape: shape.transpose()?, ..MapContext::unguarded(name) };
-        Ok((Arc::new(context), OldRows(Arc::new(SnapshotRows { snapshot: rows, exists: true }))))
+        let map = StoredMap { name, id: keyspace.id(), rows: &rows, catalog: &catalog };
+        types.check_readable(&map, keyspace.recorded_version()).map_err(|error| match error.kind() {
+            ErrorKind::VersionMismatch { stored, .. } => unavailable(types, *stored),
+            _ => error,
+        })?;
+        Ok(SnapshotRows { snapshot: rows, exists: true })
     }
 }
 
-impl<E: Env> OldMaps for OldState<'_, E> {
-    fn open(&self, (name, version, types_id): DefinitionId<&str>, types: &dyn Fn() -> MapTypes) -> Result<OldMap> {
-        let is_wanted = |known: &DefinitionId<String>| (&*known.0, known.1, known.2) == (name, version, types_id);
+/// Fails unless `reader` reads the rows that have these `keys` and the values of `writer`.
+fn check_reads_output(reader: &MapTypes, keys: &str, writer: &MapTypes) -> Result<()> {
+    check_formats(&reader.name, [keys, &writer.codec], [&reader.keys, &reader.codec])?;
+    let is_terminated = |types: &MapTypes| types.layout.as_ref().map(|layout| layout.is_terminated);
+    if is_terminated(reader) != is_terminated(writer) {
+        let problem = "cannot hold both plain strings and a newtype around them";
+        return Err(Error::invalid_argument(format_args!("map {:?} {problem}", reader.name)));
+    }
+    writer.shape.schema().map_or(Ok(()), |shape| reader.check_shape(shape).map(drop))
+}
+
+fn unavailable(types: &MapTypes, stored: u32) -> Error {
+    let (name, declared) = node(types);
+    let message = format!(
+        "a step reads map {name:?} as version {declared}, but it is at version {stored}, and no step of this upgrade \
+         leads to {declared}; pass both maps to one `upgrade`, with all their steps"
+    );
+    Error::new(ErrorKind::VersionMismatch { stored, declared }, message)
+}
+
+impl<E: Env> OldMaps for RowFlow<'_, '_, E> {
+    fn open(&self, (name, settings, types_id): DefinitionId<&str>, types: &dyn Fn() -> MapTypes) -> Result<OldMap> {
+        let is_wanted = |known: &DefinitionId<String>| (&*known.0, known.1, known.2) == (name, settings, types_id);
         if let Some((_, map)) = self.opened.borrow().iter().find(|(known, _)| is_wanted(known)) {
             return Ok(map.clone());
         }
-        let map = self.check_and_open(&types())?;
-        self.opened.borrow_mut().push(((name.to_owned(), version, types_id), map.clone()));
+        let types = types();
+        let map = (Arc::new(types.context()), OldRows(Arc::new(self.old_rows(&types)?)));
+        self.opened.borrow_mut().push(((name.to_owned(), settings, types_id), map.clone()));
         Ok(map)
     }
 }

@@ -46,8 +46,7 @@ impl<'a> MapRequests<'a> {
                 "the builder of map {name:?} belongs to another database"
             )));
         }
-        let declarations = Vec::from_iter(self.requests.iter().map(MapRequest::declaration));
-        Ok(OpenedMaps(super::open_all(db, &declarations)?.into_iter()))
+        Ok(OpenedMaps(super::open_all(db, &self.requests)?.into_iter()))
     }
 }
 
@@ -81,7 +80,8 @@ impl<E: Env> Engine<E> {
     /// The new rows and indexes are written beside the old ones, which are freed once the upgrade has taken effect. So
     /// it needs free space for all the maps and indexes that it builds. Data that has to be sorted needs that space
     /// twice: each index, and the rows of a step that changes the order of the keys. Sorting uses up to one memtable's
-    /// worth of the memory budget.
+    /// worth of the memory budget. A user who skips releases also needs room for the results of the skipped `convert`
+    /// and `move_from` steps, and for each version that a step [reads](super::StepOutput::old).
     ///
     /// # Errors
     /// Those of [`MapBuilder::open`]. No map has then changed, and the partial work has been deleted. The exceptions are

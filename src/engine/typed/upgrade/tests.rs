@@ -2,22 +2,22 @@
 
 use crate::log::test_env::TestEnv;
 use crate::typed::migrate_tests::assert_fails;
-use crate::typed::{CodecError, MapMismatch, StepOutput};
+use crate::typed::{CodecError, StepOutput};
 use crate::{DB, Engine, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-const PRICES_V1: MapDef<u32, u32> = MapDef::new("prices");
-const PRICES: MapDef<u32, u64> = MapDef::new("prices").version(2);
-const STOCK_V1: MapDef<u32, u32> = MapDef::new("stock");
+pub(super) const PRICES_V1: MapDef<u32, u32> = MapDef::new("prices");
+pub(super) const PRICES: MapDef<u32, u64> = MapDef::new("prices").version(2);
+pub(super) const STOCK_V1: MapDef<u32, u32> = MapDef::new("stock");
 const STOCK: MapDef<u32, u8> = MapDef::new("stock").version(2);
-const PART: MapDef<u32, u32> = MapDef::new("part");
-const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
+pub(super) const PART: MapDef<u32, u32> = MapDef::new("part");
+pub(super) const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
 const BY_VALUE: Index<u32, u32> = Index::unique("value", |value| Some(*value));
 
 /// Returns a database whose two maps take each key to itself.
-fn filled(rows: u32) -> DB {
+pub(super) fn filled(rows: u32) -> DB {
     let options = Options { memtable_bytes: 16 << 10, ..Options::default() };
     let db = DB::builder_in_memory().options(options).open().unwrap();
     for map in [PRICES_V1, STOCK_V1] {
@@ -48,8 +48,7 @@ fn maps_are_upgraded_together_or_not_at_all() {
         assert_eq!((prices.get(&3).unwrap(), stock.last().unwrap()), (Some(300), Some((255, 255))));
         assert_eq!((versions(&db), db.map_version("new").unwrap()), ([Some(2); 2], Some(1)));
     }
-    let mismatch = db.map(PRICES_V1).unwrap_err().map_mismatch();
-    assert_eq!(mismatch, Some(MapMismatch::Version { stored: 2, declared: 1 }));
+    assert_eq!(*db.map(PRICES_V1).unwrap_err().kind(), ErrorKind::VersionMismatch { stored: 2, declared: 1 });
 }
 
 #[test]
@@ -89,7 +88,7 @@ fn a_step_reads_the_old_state_of_any_map() {
     let db = filled(10);
     let prices = || db.migrate(PRICES).from(1, |euros: u32| u64::from(euros) * 100);
     let stock = db.migrate(STOCK).convert(STOCK_V1, STOCK, |key, _, output| {
-        output.old(PRICES)?;
+        output.old(PRICES.version(3))?;
         Ok(output.put(&key, &0)?)
     });
     assert_fails(db.upgrade((prices(), stock)), "is at version 1");
@@ -103,7 +102,7 @@ fn a_step_reads_the_old_state_of_any_map() {
     assert_eq!(db.upgrade((prices(), stock)).unwrap().1.get(&4).unwrap(), Some(13));
 }
 
-fn unchanged(key: u32, value: u32, output: &mut StepOutput<'_, u32, u32>) -> Result<(), CodecError> {
+pub(super) fn unchanged(key: u32, value: u32, output: &mut StepOutput<'_, u32, u32>) -> Result<(), CodecError> {
     Ok(output.put(&key, &value)?)
 }
 
@@ -113,20 +112,26 @@ fn steps_merge_maps_into_a_new_or_an_existing_one() {
         let db = filled(10);
         let both = MapDef::<(u32, bool), u32>::new(name).version(2);
         for _ in 0..2 {
+            let stock = |key, value, output: &mut StepOutput<'_, _, u32>| Ok(output.put(&(key, true), &value)?);
             let builder = db
                 .migrate(both)
-                .convert(PRICES_V1, both, |key, value, output| Ok(output.put(&(key, false), &value)?))
-                .convert(STOCK_V1, both, |key, value, output| Ok(output.put(&(key, true), &value)?));
-            assert_eq!(builder.open().unwrap().iter().count(), 20);
+                .move_from(PRICES_V1, both, |key, value, output| Ok(output.put(&(key, false), &value)?));
+            let builder = if name == "stock" {
+                builder.convert(STOCK_V1, both, stock)
+            } else {
+                builder.move_from(STOCK_V1, both, stock)
+            };
+            assert_eq!(builder.open().unwrap().len().unwrap(), 20);
         }
-        assert_eq!((versions(&db)[0], db.map(PRICES_V1).unwrap_err().map_mismatch()), (None, Some(MapMismatch::Moved)));
+        assert_eq!(versions(&db)[0], None);
+        assert_fails(db.map(PRICES_V1), "has moved");
     }
 }
 
 #[test]
 fn equal_keys_in_a_merge_name_their_source() {
     let db = filled(10);
-    let builder = db.migrate(PART).convert(PRICES_V1, PART, unchanged).convert(STOCK_V1, PART, unchanged);
+    let builder = db.migrate(PART).move_from(STOCK_V1, PART, unchanged).move_from(PRICES_V1, PART, unchanged);
     assert_eq!(assert_fails(builder.open(), "at key 0 of map \"stock\"").key(), Some(0u32));
 }
 
@@ -135,7 +140,7 @@ fn a_split_runs_exactly_when_its_source_leaves_that_version() {
     let [second, third] = [2, 3].map(|version| STOCK_V1.version(version));
     let db = filled(3);
     db.map(PART).unwrap();
-    let same_version = (db.migrate(STOCK_V1), db.migrate(PART).convert(STOCK_V1, PART, unchanged));
+    let same_version = (db.migrate(STOCK_V1), db.migrate(PART).move_from(STOCK_V1, PART, unchanged));
     assert_fails(db.upgrade(same_version), "starts at the declared version");
 
     // The step of a skipped release runs once for both maps.
@@ -152,14 +157,14 @@ fn a_split_runs_exactly_when_its_source_leaves_that_version() {
     assert_fails(split(), "not empty");
     stock().open().unwrap();
 
-    let renamed = db.migrate(RENAMED).convert(second, PART, unchanged).convert(PART, RENAMED, unchanged);
+    let renamed = db.migrate(RENAMED).convert(second, PART, unchanged).move_from(PART, RENAMED, unchanged);
     assert_eq!(db.upgrade((stock(), renamed)).unwrap().1.iter().count(), 2);
 }
 
 #[test]
 fn an_empty_map_under_the_old_name_does_not_block_a_rename() {
     let db = DB::builder_in_memory().open().unwrap();
-    let rename = || db.migrate(RENAMED).convert(STOCK_V1, RENAMED, unchanged).open().unwrap();
+    let rename = || db.migrate(RENAMED).move_from(STOCK_V1, RENAMED, unchanged).open().unwrap();
     rename().put(&1, &1).unwrap();
     assert_fails(db.map(STOCK_V1), "has moved");
 
@@ -172,7 +177,7 @@ fn an_empty_map_under_the_old_name_does_not_block_a_rename() {
 /// Runs `last` on databases at the first release, and at the second, which has renamed `stock` to `part`.
 fn with_and_without_the_rename(last: impl Fn(&DB)) {
     let db = filled(3);
-    db.migrate(PART).convert(STOCK_V1, PART, unchanged).open().unwrap();
+    db.migrate(PART).move_from(STOCK_V1, PART, unchanged).open().unwrap();
     for db in [filled(3), db] {
         last(&db);
         last(&db);
@@ -182,23 +187,23 @@ fn with_and_without_the_rename(last: impl Fn(&DB)) {
 #[test]
 fn the_name_of_a_skipped_release_is_marked_as_moved() {
     with_and_without_the_rename(|db| {
-        let renamed = db.migrate(RENAMED).convert(STOCK_V1, PART, unchanged).convert(PART, RENAMED, unchanged);
+        let renamed = db.migrate(RENAMED).move_from(STOCK_V1, PART, unchanged).move_from(PART, RENAMED, unchanged);
         assert_eq!(renamed.open().unwrap().iter().count(), 3);
-        assert_fails(db.migrate(PART).convert(STOCK_V1, PART, unchanged).open(), "has moved");
+        assert_fails(db.migrate(PART).move_from(STOCK_V1, PART, unchanged).open(), "has moved");
     });
 }
 
 #[test]
 fn a_new_map_takes_the_name_of_one_that_has_moved() {
     with_and_without_the_rename(|db| {
-        let new = db.migrate(STOCK).convert(STOCK_V1, STOCK, |_, _, _| Ok(()));
-        let (new, part) = db.upgrade((new, db.migrate(PART).convert(STOCK_V1, PART, unchanged))).unwrap();
+        let new = db.migrate(STOCK);
+        let (new, part) = db.upgrade((new, db.migrate(PART).move_from(STOCK_V1, PART, unchanged))).unwrap();
         assert_eq!((new.iter().count(), part.iter().count()), (0, 3));
     });
 
     // A release that does not know of the move must not start over.
     let db = filled(3);
-    db.migrate(PART).convert(STOCK_V1, PART, unchanged).open().unwrap();
+    db.migrate(PART).move_from(STOCK_V1, PART, unchanged).open().unwrap();
     assert_fails(db.upgrade((db.migrate(STOCK).from(1, |n: u32| n as u8), db.migrate(PART))), "has moved");
 }
 
@@ -206,8 +211,10 @@ fn a_new_map_takes_the_name_of_one_that_has_moved() {
 fn an_older_split_does_not_start_over_after_its_source_has_moved() {
     let (db, second) = (filled(3), STOCK_V1.version(2));
     let part = || db.migrate(PART).convert(STOCK_V1, PART, unchanged);
-    let renamed = db.migrate(RENAMED).convert(STOCK_V1, second, unchanged).convert(second, RENAMED, unchanged);
+    let renamed = db.migrate(RENAMED).convert(STOCK_V1, second, unchanged).move_from(second, RENAMED, unchanged);
     db.upgrade((part(), renamed)).unwrap();
+    let renamed = db.migrate(RENAMED).convert(STOCK_V1, second, unchanged).move_from(second, RENAMED, unchanged);
+    assert_eq!(db.upgrade((part(), renamed)).unwrap().0.len().unwrap(), 3);
     assert_fails(db.upgrade((part(), db.migrate(second).convert(STOCK_V1, second, unchanged))), "has moved");
 }
 
@@ -221,19 +228,12 @@ fn a_split_map_is_merged_again() {
         if has_split {
             db.upgrade((stock(second), db.migrate(PART).convert(STOCK_V1, PART, shifted))).unwrap();
         }
-        let merged = stock(third).convert(STOCK_V1, PART, shifted).convert(PART, third, unchanged);
+        let merged = stock(third).convert(STOCK_V1, PART, shifted).move_from(PART, third, unchanged);
         let keys = merged.convert(second, third, unchanged).open().unwrap().iter().keys().map(Result::unwrap);
         assert_eq!(Vec::from_iter(keys), [0, 1, 2, 10, 11, 12]);
 
         assert_fails(stock(third).convert(STOCK_V1, third, unchanged).open(), "declared twice");
     }
-}
-
-#[test]
-fn a_step_cannot_read_a_map_that_the_upgrade_makes() {
-    let db = filled(3);
-    let prices = db.migrate(PRICES).convert(PRICES_V1, PRICES, |_, _, output| Ok(output.old(PART).map(drop)?));
-    assert_fails(db.upgrade((prices, db.migrate(PART).convert(STOCK_V1, PART, unchanged))), "does not exist yet");
 }
 
 #[test]
@@ -243,11 +243,12 @@ fn a_failed_index_change_keeps_the_old_index() {
     db.migrate(STOCK_V1).with(BY_VALUE).open().unwrap();
     assert_fails(db.migrate(STOCK_V1).with(BY_LAST_DIGIT).open(), "duplicate key");
 
-    let seq = db.visible_seq();
+    let index_id = || db.find_keyspace("stock").unwrap().find_index("value").unwrap().id();
+    let old_id = index_id();
     let stock = db.migrate(STOCK_V1).with(BY_VALUE).open().unwrap();
-    assert_eq!((stock.by(BY_VALUE).get(&13).unwrap(), db.visible_seq()), (Some((13, 13)), seq));
+    assert_eq!((stock.by(BY_VALUE).get(&13).unwrap(), index_id()), (Some((13, 13)), old_id));
     drop(stock);
-    assert_eq!(db.map(STOCK_V1).unwrap_err().map_mismatch(), Some(MapMismatch::Indexes));
+    assert_fails(db.map(STOCK_V1), "has the index");
 }
 
 #[test]
@@ -278,8 +279,7 @@ fn mistakes_in_an_upgrade_are_named() {
     let builder = db.migrate(renamed).convert(STOCK_V1, PRICES_V1, unchanged).convert(PRICES_V1, STOCK_V1, unchanged);
     assert_fails(builder.open(), "leads back");
     assert_fails(db.upgrade(other.migrate(STOCK_V1)), "another database");
-    let mismatch = db.map(MapDef::<u32, u8>::new("stock")).unwrap_err().map_mismatch();
-    assert_eq!((mismatch, db.map(STOCK.version(0)).unwrap_err().map_mismatch()), (Some(MapMismatch::Types), None));
+    assert_fails(db.migrate(STOCK).move_from(STOCK_V1, STOCK, |_, _, _| Ok(())).open(), "to the same map");
 }
 
 #[test]
@@ -313,5 +313,5 @@ fn an_upgrade_that_never_takes_effect_fails() {
 
     // Reads of the catalog now return its oldest record.
     env.plant("l0_newest_order_wrong");
-    assert_fails(db.indexed(PART).with(BY_VALUE).open(), "still differ from their declarations");
+    assert_fails(db.migrate(PART).with(BY_VALUE).open(), "still differ from their declarations");
 }

@@ -67,14 +67,14 @@ impl Codec<f64> for Float {
     }
 }
 
-#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize, postcard_schema::Schema)]
 enum Status {
     Open,
     Paid(i64),
     Shipped { weight: f64 },
 }
 
-#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize, postcard_schema::Schema)]
 struct Order {
     id: u64,
     note: Option<String>,

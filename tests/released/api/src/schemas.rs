@@ -3,6 +3,7 @@
 //! Released fixtures contain exactly these maps and rows, so they must not change.
 
 use crate::Failure;
+use aidb::typed::StepOutput;
 use aidb::{DB, Index, IndexedMap, MapDef, Postcard};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -16,7 +17,7 @@ pub const ROWS: u32 = 600;
 /// The row at which a job is interrupted, in its second batch.
 const INTERRUPTED_ROW: u32 = 400;
 
-#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize, postcard_schema::Schema)]
 pub struct Account {
     pub id: u32,
     pub balance: i64,
@@ -56,7 +57,7 @@ pub const BY_DIVISOR: Index<Account, i64> =
     Index::multi("divisor", |account| (2..5).filter(|divisor| i64::from(account.id) % divisor == 0).collect());
 
 pub fn open_indexed(db: &DB) -> aidb::Result<IndexedMap<u32, Account, Postcard>> {
-    db.indexed(INDEXED).with(BY_TEAM).with(BY_DIVISOR).with(BY_BALANCE).open()
+    db.migrate(INDEXED).with(BY_TEAM).with(BY_DIVISOR).with(BY_BALANCE).open()
 }
 
 #[derive(Debug, PartialEq)]
@@ -125,7 +126,10 @@ impl Job {
         match self {
             Job::Migration => drop(db.migrate(MIGRATED).from(1, convert).open()?),
             Job::IndexBuild => drop(open_indexed(db)?),
-            Job::Copy => _ = db.copy_map(MOVED, COPIED, |id, account| (id, convert(account)))?,
+            Job::Copy => {
+                let step = |id, account, rows: &mut StepOutput<'_, _, _, _>| Ok(rows.put(&id, &convert(account))?);
+                db.migrate(COPIED).move_from(MOVED, COPIED, step).open()?;
+            }
         }
         Ok(VISITS.load(Relaxed))
     }

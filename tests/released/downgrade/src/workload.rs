@@ -20,7 +20,7 @@ struct User {
 }
 
 /// Every round migrates all accounts to the next version, and opens one more.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize, postcard_schema::Schema)]
 struct Account {
     migrations: u32,
 }

@@ -138,6 +138,10 @@ impl<I: Indexes> Reader for IndexReader<I> {
         Ok(self.0.find(BY_GROUP, (u16::MAX, 0))?.is_none() && self.0.rows().0.is_empty()?)
     }
 
+    fn len(&self) -> Result<Option<u64>> {
+        self.0.rows().0.len()
+    }
+
     fn entries(&self, scan: &Scan) -> Result<Entries<'_>> {
         let rows = self.0.rows().1.clone();
         let by_group = (scan.span.start + scan.span.end) % 2 == u16::from(scan.is_reversed());

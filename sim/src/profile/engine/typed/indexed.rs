@@ -46,7 +46,7 @@ const BY_LENGTH: RowIndex = Index::new("length", |row| Some((row.payload.len() a
 /// Every third release first tries to add this one, which most sets of rows violate.
 const BY_STEP: RowIndex = Index::unique("step", |row| Some((row.step() as u16, 0)));
 
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize, postcard_schema::Schema)]
 pub(super) struct Row {
     payload: Vec<u8>,
     /// The version of the map, which each conversion increments.
@@ -118,7 +118,13 @@ macro_rules! with_indexes {
 macro_rules! upgrade {
     ($db:expr, $name:expr, $release:expr, $resets_shape:expr) => {{
         let mut builder = $db.migrate(definition($name, $release));
-        for old in 1..version($release) {
+        let has_moved = $name == MOVED_NAME;
+        if has_moved {
+            builder = builder.move_from(definition(MAP_NAME, 0), definition(MOVED_NAME, 1), |key, row, rows| {
+                Ok(rows.put(&key, &row.converted())?)
+            });
+        }
+        for old in version(has_moved.into())..version($release) {
             builder = match old % 2 {
                 0 => builder.from(old, Row::converted),
                 _ => builder.try_from(old, |row: Row| Ok(row.converted())),
@@ -139,7 +145,7 @@ fn definition(name: &str, release: u32) -> MapDef<'_, MapKey, Row, Postcard> {
 }
 
 impl IndexedSpace {
-    /// Starts `release` of the application. If the map `moves`, release 1 copies it instead of migrating it.
+    /// Starts `release` of the application. If the map `moves`, release 1 renames it.
     pub(super) fn open(
         engine: &Engine<SimEnv>,
         db: Option<&AsyncDb<SimEnv>>,
@@ -148,21 +154,6 @@ impl IndexedSpace {
         moves: bool,
     ) -> Result<Arc<dyn Space>> {
         let name = if moves && release > 0 { MOVED_NAME } else { MAP_NAME };
-        if name == MOVED_NAME {
-            let (old, new) = (definition(MAP_NAME, 0), definition(MOVED_NAME, 1));
-            let convert = |key, row: Row| (key, row.converted());
-            let is_found = match db {
-                Some(db) => {
-                    block_on(db.copy_map(old, new, convert))?;
-                    block_on(db.find_map(old))?.is_some()
-                }
-                None => {
-                    engine.copy_map(old, new, convert)?;
-                    engine.find_map(old)?.is_some()
-                }
-            };
-            assert!(!is_found, "wrong map: it is still found after it has moved");
-        }
 
         // Opening a checkpoint must not commit anything.
         let is_original = engine.path() == Path::new(DIR);
@@ -187,6 +178,7 @@ impl IndexedSpace {
             Some(map) => map.as_ref().clone(),
             None => upgrade!(engine, name, release, resets_shape).without(BY_STEP.name()).open()?,
         };
+        assert!(name == MAP_NAME || engine.map_version(MAP_NAME)?.is_none(), "wrong map: it is found after its move");
         let keyspace = engine.find_keyspace(name).expect("the map is open");
         Ok(Arc::new(IndexedSpace { map, async_map, keyspace, rows: Rows { keys, version: version(release) }, release }))
     }
@@ -213,15 +205,15 @@ impl IndexedSpace {
 
         Ok(match source {
             Source::Latest => reader!(self.map.clone()),
-            Source::Snapshot(snapshot) => reader!(snapshot.indexed(&self.map)),
-            Source::Transaction(txn) => reader!(txn.view_indexed(&self.map)),
+            Source::Snapshot(snapshot) => reader!(snapshot.map(&self.map)),
+            Source::Transaction(txn) => reader!(txn.map(&self.map)),
             Source::ReadOnly(instance) => {
-                let builder = instance.indexed(definition(self.map.name(), self.release));
+                let builder = instance.migrate(definition(self.map.name(), self.release));
                 reader!(with_indexes!(builder, self.release).open()?)
             }
             Source::Async(poller, snapshot) => {
                 let map = self.async_map();
-                let view = snapshot.map_or_else(|| AsyncIndexedView::clone(map), |snapshot| snapshot.indexed(map));
+                let view = snapshot.map_or_else(|| AsyncIndexedView::clone(map), |snapshot| snapshot.map(map));
                 let rows = AsyncMapReader::<Row> { view: (*view).clone(), poller, rows };
                 if uses_indexes { Box::new(IndexReader(AsyncIndexes { rows, view })) } else { Box::new(rows) }
             }
@@ -271,18 +263,18 @@ impl Space for IndexedSpace {
             && stamp.step % 4 == 1
         {
             let other = Stamp::put(stamp.step + 1, stamp.bytes);
-            apply!(self, txn.indexed(&self.map), Edit::Put { key, stamp: other, ttl })?;
-            return txn.indexed(&self.map).update(&map_key(key), |_| Some(self.row(key, stamp))).map(drop);
+            apply!(self, txn.map(&self.map), Edit::Put { key, stamp: other, ttl })?;
+            return txn.map(&self.map).update(&map_key(key), |_| Some(self.row(key, stamp))).map(drop);
         }
-        apply!(self, txn.indexed(&self.map), edit)
+        apply!(self, txn.map(&self.map), edit)
     }
 
     fn touch(&self, txn: &mut Transaction<SimEnv>, key: KeyId) -> Result<()> {
-        txn.indexed(&self.map).update(&map_key(key), |row| row).map(drop)
+        txn.map(&self.map).update(&map_key(key), |row| row).map(drop)
     }
 
     fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, _lock: Lock) -> Result<Option<Bytes>> {
-        Ok(txn.indexed(&self.map).get_for_update(&map_key(key))?.map(|row| self.rows.payload::<Row>(row)))
+        Ok(txn.map(&self.map).get_for_update(&map_key(key))?.map(|row| self.rows.payload::<Row>(row)))
     }
 
     fn reader<'a>(&'a self, source: Source<'a>) -> Result<Box<dyn Reader + 'a>> {

@@ -4,7 +4,10 @@
 //! - Keys and values read back exactly, and keys sort like the tuples that they encode.
 //! - A lossy value is rejected, and leaves the rest of its batch or transaction intact.
 //! - A map that holds data cannot be opened with other types, whether after a crash or a repair.
-//! - A type that would misread a rare variant of a `Postcard` value never returns it.
+//! - No type opens a `Postcard` map that contradicts one that has opened it before.
+//! - A `Json` read drops only the fields that are declared as removed.
+//!
+//! **Tripped by** `map_shape_not_extended`.
 
 mod index_reader;
 mod indexed;
@@ -22,9 +25,10 @@ use crate::check::value::Keys;
 use crate::host::{block_on, world};
 use aidb::env::{Disk, Env};
 use aidb::lsm::repair_in;
+use aidb::typed::Codec;
 use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Plain, Postcard, RepairOptions, Result};
 use indexed::IndexedSpace;
-use schema::UnsignedRecord;
+use schema::{ExtendedShape, MapKey, REMOVED_FIELDS, Record, ReducedRecord, Shape};
 use space::TypedSpace;
 use std::path::Path;
 use std::sync::Arc;
@@ -39,10 +43,12 @@ pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("index_build_forgets_other_indexes", "building an index removes the other indexes from the reverse index"),
     ("index_keeps_old_entry", "a write leaves the row's previous index entries in place"),
     ("index_keeps_old_expiry", "an index entry keeps its expiry when the row gets a new one"),
+    ("index_verifies_first_rows", "a changed index function is compared with only the first rows"),
     ("ingest_sort_reorders_duplicates", "an ingest that is sorted on disk keeps the earlier value of a key"),
     ("ingest_switches_keyspaces_apart", "an ingest or upgrade records its keyspaces in two MANIFEST edits"),
-    ("map_job_drops_expiry", "migrations, copies and index builds write entries without their expiry"),
-    ("map_shape_not_extended", "a value that uses a new part of its type is written without recording that"),
+    ("map_job_drops_expiry", "the steps of an upgrade write rows without their expiry"),
+    ("map_shape_not_extended", "a schema with an appended variant is not recorded, so a contradicting one is admitted"),
+    ("map_step_reads_other_run", "a step reads the rows of another run of a step than the one whose rows are kept"),
     ("map_update_drops_expiry", "`update` removes the expiry"),
     ("map_upgrade_commits_each_map", "an upgrade switches each map as soon as it is built"),
     ("sequence_block_not_synced", "a sequence returns IDs before their reservation is durable"),
@@ -74,7 +80,7 @@ pub(super) fn open_indexed(
 }
 
 /// Checks that a map which holds data rejects other types.
-pub(super) fn check_catalog(env: &SimEnv, shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec) -> Result<()> {
+pub(super) fn check_catalog(shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec) -> Result<()> {
     if has_injected_corruption() {
         return Ok(());
     }
@@ -85,24 +91,42 @@ pub(super) fn check_catalog(env: &SimEnv, shared: &Shared, engine: &Engine<SimEn
         Err(error) if *error.kind() == ErrorKind::InvalidArgument => {}
         Err(error) => return Err(error),
     }
-    if codec == MapCodec::Postcard { check_misreading_type(env, shared, engine) } else { Ok(()) }
+    // This type would decode every value, but misread one variant.
+    if codec == MapCodec::Postcard && opens_as::<Record<Shape<u64>>>(engine)? {
+        shared.fail("wrong-report", "a map opens with a type that contradicts its schema".into());
+    }
+    Ok(())
 }
 
-/// Reads the map with a type that has another kind of number in one variant.
-fn check_misreading_type(env: &SimEnv, shared: &Shared, engine: &Engine<SimEnv>) -> Result<()> {
-    // A small sample leaves the check to the reads.
-    let sample_rows = shared.with(|state| state.counts.recoveries) % 3;
-    world().machines.borrow_mut().get(env.process().node).limits.insert("map.sample_rows", sample_rows);
+/// Returns false if the map's schema rules out `V`.
+fn opens_as<V>(engine: &Engine<SimEnv>) -> Result<bool>
+where
+    Postcard: Codec<V>,
+{
+    match engine.map(MapDef::<MapKey, V, Postcard>::new(MAP_NAME)) {
+        Err(error) if *error.kind() == ErrorKind::InvalidArgument => Ok(false),
+        map => map.map(|_| true),
+    }
+}
 
-    let map = match engine.map(MapDef::<schema::MapKey, UnsignedRecord, Postcard>::new(MAP_NAME)) {
-        Err(error) if *error.kind() == ErrorKind::InvalidArgument => return Ok(()),
-        map => map?,
-    };
-    for row in map.iter() {
-        match row {
-            Ok((_, record)) => shared.expect("a changed type misreads a value", record.is_misread(), false),
-            Err(error) if *error.kind() == ErrorKind::Decode => {}
-            Err(error) => return Err(error),
+/// Opens the map as later releases would, whose value types have changed without a new version.
+fn check_changed_types(shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec) -> Result<()> {
+    match codec {
+        MapCodec::Plain => {}
+        MapCodec::Postcard => {
+            shared.expect("a variant can be appended", opens_as::<Record<ExtendedShape<i64>>>(engine)?, true);
+            shared.expect("the previous type still opens", opens_as::<Record>(engine)?, true);
+            shared.expect("the new variant can change", opens_as::<Record<ExtendedShape<u64>>>(engine)?, false);
+        }
+        MapCodec::Json => {
+            let reduced = MapDef::<MapKey, ReducedRecord, Json>::new(MAP_NAME);
+            match engine.map(reduced)?.first() {
+                Err(error) if *error.kind() == ErrorKind::Decode => {}
+                row => shared.expect("a read drops fields", row?.is_some(), false),
+            }
+            for row in engine.map(reduced.removed_fields(REMOVED_FIELDS))?.iter() {
+                row?;
+            }
         }
     }
     Ok(())
@@ -124,10 +148,11 @@ pub(super) fn check_repair(env: &SimEnv, shared: &Shared, opened: &Opened, codec
     shared.expect("the repair loses entries", report.loses_entries(), false);
 
     let copy = Opened::open_copy(env, shared, COPY.as_ref(), opened.release)?;
-    check_catalog(env, shared, &copy.engine, codec)?;
+    check_catalog(shared, &copy.engine, codec)?;
     if !workload.values_can_vanish() {
         shared.expect("the repaired map", copy.read_content(shared, false)?, opened.read_content(shared, true)?);
     }
+    check_changed_types(shared, &copy.engine, codec)?;
     copy.engine.close()?;
 
     let db = block_on(DB::builder(COPY).options(options).open_async_in(env.clone()))?;
@@ -140,5 +165,8 @@ pub(super) fn check_repair(env: &SimEnv, shared: &Shared, opened: &Opened, codec
     shared.expect("its raw entry", block_on(reused.raw().get(1u64.to_be_bytes()))?.as_deref(), Some(&b"text"[..]));
     shared.expect("approximate_len", block_on(reused.approximate_len())?, 1);
     shared.expect("approximate_bytes", block_on(reused.approximate_bytes(2u64..))?, 0);
+    drop(reused);
+    shared.expect("drop_map", block_on(db.drop_map(MapDef::<(), ()>::new(MAP_NAME)))?, true);
+    shared.expect("a dropped map", block_on(db.map_version(MAP_NAME))?, None);
     block_on(db.close())
 }

@@ -102,6 +102,10 @@ impl<S: Schema, R: Readable> Reader for MapReader<'_, S, R> {
         self.view.is_empty()
     }
 
+    fn len(&self) -> Result<Option<u64>> {
+        self.view.len().map(Some)
+    }
+
     fn entries(&self, scan: &Scan) -> Result<Entries<'_>> {
         let iterator = open_iterator!(self.view, scan.span, &self.rows.keys);
         let iterator = if scan.skips_cache { iterator.without_caching() } else { iterator };
@@ -144,6 +148,10 @@ impl<S: Schema> Reader for AsyncMapReader<'_, S> {
 
     fn is_empty(&self) -> Result<bool> {
         block_on(self.view.is_empty())
+    }
+
+    fn len(&self) -> Result<Option<u64>> {
+        block_on(self.view.len()).map(Some)
     }
 
     fn entries(&self, scan: &Scan) -> Result<Entries<'_>> {

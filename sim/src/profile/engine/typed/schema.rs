@@ -3,8 +3,9 @@
 use crate::check::value::KeyId;
 use aidb::typed::Codec;
 use aidb::{Json, Plain, Postcard};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The number of consecutive keys that share their first field.
 pub(super) const GROUP_KEYS: KeyId = 4;
@@ -46,22 +47,46 @@ impl Schema for Plain {
 }
 
 /// A value that uses most of serde's data model.
-#[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct Record<Number = i64> {
+#[derive(PartialEq, Serialize, Deserialize, postcard_schema::Schema)]
+pub(super) struct Record<S = Shape<i64>> {
     payload: Vec<u8>,
     ratio: f64,
-    shape: Shape<Number>,
+    shape: S,
     nested: Option<Option<()>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    note: Option<char>,
+    #[serde(serialize_with = "display_note")]
+    #[postcard(schema = String)]
+    note: String,
 }
 
-#[derive(PartialEq, Serialize, Deserialize)]
-enum Shape<Number> {
+#[derive(PartialEq, Serialize, Deserialize, postcard_schema::Schema)]
+pub(super) enum Shape<Number> {
     Unit,
     Newtype(BTreeMap<String, u64>),
     Tuple(Number, (bool, f32)),
     Struct { name: String, wide: u128 },
+}
+
+/// A [`Shape`] with one more variant.
+#[derive(Serialize, Deserialize, postcard_schema::Schema)]
+pub(super) enum ExtendedShape<Number> {
+    Unit,
+    Newtype(BTreeMap<String, u64>),
+    Tuple(i64, (bool, f32)),
+    Struct { name: String, wide: u128 },
+    Appended(Number),
+}
+
+/// A [`Record`] that has lost its [`REMOVED_FIELDS`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReducedRecord {
+    payload: Vec<u8>,
+}
+
+pub(super) const REMOVED_FIELDS: &[&str] = &["ratio", "shape", "nested", "note"];
+
+/// Serializes `note` through a `Display` that fails if it is empty.
+fn display_note<S: Serializer>(note: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&fmt::from_fn(|f| if note.is_empty() { Err(fmt::Error) } else { f.write_str(note) }))
 }
 
 impl Record {
@@ -73,16 +98,7 @@ impl Record {
             2 => Shape::Tuple(i64::MIN, (true, len as f32 / 7.0)),
             _ => Shape::Struct { name: "\"\0\n".to_owned(), wide: u128::MAX },
         };
-        Record { payload, ratio: len as f64 / 100.0 * 1.19, shape, nested: None, note: Some('é') }
-    }
-}
-
-/// A type that decodes every [`Record`] from postcard, but misreads one variant.
-pub(super) type UnsignedRecord = Record<u64>;
-
-impl UnsignedRecord {
-    pub(super) fn is_misread(&self) -> bool {
-        matches!(self.shape, Shape::Tuple(..))
+        Record { payload, ratio: len as f64 / 100.0 * 1.19, shape, nested: None, note: "é".to_owned() }
     }
 }
 
@@ -116,6 +132,6 @@ impl Schema for Postcard {
     }
 
     fn lossy() -> Option<Record> {
-        Some(Record { note: None, ..Record::new(Vec::new()) })
+        Some(Record { note: String::new(), ..Record::new(Vec::new()) })
     }
 }

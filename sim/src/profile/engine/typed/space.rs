@@ -123,7 +123,7 @@ impl<S: Schema> Space for TypedSpace<S> {
         Ok(match source {
             Source::Latest => Box::new(MapReader::<S, _> { view: self.map.clone(), rows }),
             Source::Snapshot(snapshot) => Box::new(MapReader::<S, _> { view: snapshot.map(&self.map), rows }),
-            Source::Transaction(txn) => Box::new(MapReader::<S, _> { view: txn.view(&self.map), rows }),
+            Source::Transaction(txn) => Box::new(MapReader::<S, _> { view: txn.map(&self.map), rows }),
             Source::ReadOnly(view) => Box::new(MapReader::<S, _> { view: view.map(MapDef::new(MAP_NAME))?, rows }),
             Source::Async(poller, snapshot) => {
                 let map = self.async_map();

@@ -18,7 +18,6 @@ use super::op::{Level, Release, ShopCall};
 use crate::SimEnv;
 use crate::check::value::StepId;
 use crate::runtime::env::is_damaged;
-use aidb::typed::MapMismatch;
 use aidb::{Durability, Engine, ErrorKind, Map, MapDef, Options, Plain, Result, Sequence, TransactionOptions};
 use releases::{Contents, Maps, RejectedRow};
 use std::cell::Cell;
@@ -158,7 +157,7 @@ impl Shop {
                 if !matches!(error.kind(), ErrorKind::Io | ErrorKind::Corruption { .. }) {
                     self.narrow(shared, before);
                 }
-                let is_too_old = error.map_mismatch() == Some(MapMismatch::Version { stored, declared: release });
+                let is_too_old = *error.kind() == ErrorKind::VersionMismatch { stored, declared: release };
                 return if is_too_old && release < stored || rejected.was_reached() { Ok(()) } else { Err(error) };
             }
         };

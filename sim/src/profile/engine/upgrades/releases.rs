@@ -159,10 +159,10 @@ impl Maps {
     /// Makes the changes from `old` to `new`.
     pub(super) fn write(&self, transaction: &mut Transaction<SimEnv>, old: &Contents, new: &Contents) -> Result<()> {
         for item in old.prices.keys().filter(|item| !new.prices.contains_key(item)) {
-            transaction.indexed(&self.prices).delete(item)?;
+            transaction.map(&self.prices).delete(item)?;
         }
         for (item, price) in new.prices.iter().filter(|(item, price)| old.prices.get(item) != Some(price)) {
-            transaction.indexed(&self.prices).put(item, price)?;
+            transaction.map(&self.prices).put(item, price)?;
         }
         for (key, count) in new.stock.iter().filter(|(key, count)| old.stock.get(key) != Some(count)) {
             transaction.map(&self.stock).put(key, count)?;

@@ -13,28 +13,33 @@ pub(crate) struct CapturedOperation<'a> {
     pub(crate) kind: ValueKind,
     pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
-    /// When a `PutTtl` expires by the wall clock, in microseconds since 1970.
-    pub(crate) expiry: u64,
+    /// When it was committed, and when a `PutTtl` expires, on the TTL clock.
+    pub(super) time: u64,
+    pub(super) expiry: u64,
+    /// The expiry by the wall clock, in microseconds since 1970.
+    pub(crate) wall_expiry: u64,
 }
 
 impl<'a> CapturedOperation<'a> {
     #[inline]
-    pub(super) fn new(operation: Operation<'a>, clock_skew: i64) -> Self {
+    pub(super) fn new(operation: Operation<'a>, (time, clock_skew): (u64, i64)) -> Self {
         let Operation { kind, key, value, .. } = operation;
         if !matches!(kind, ValueKind::PutTtl | ValueKind::TimedMerge) {
-            return CapturedOperation { kind, key, value, expiry: 0 };
+            return CapturedOperation { kind, key, value, time, expiry: 0, wall_expiry: 0 };
         }
-        let (time, value) = ttl::format::decode(value).expect("the value starts with a timestamp");
-        CapturedOperation { kind, key, value, expiry: time.saturating_add_signed(clock_skew) }
+        let (expiry, value) = ttl::format::decode(value).expect("the value starts with a timestamp");
+        CapturedOperation { kind, key, value, time, expiry, wall_expiry: expiry.saturating_add_signed(clock_skew) }
     }
 }
 
 struct Header {
     /// The last sequence number of the operation's batch.
     commit: SeqNum,
+    time: u64,
     expiry: u64,
-    key_len: usize,
-    value_len: usize,
+    wall_expiry: u64,
+    key_len: u32,
+    value_len: u32,
     kind: ValueKind,
 }
 
@@ -66,7 +71,7 @@ impl ChangeBuffer {
         shared: &mut Option<Bytes>,
         bytes_max: usize,
     ) -> bool {
-        let CapturedOperation { kind, key, value, expiry } = *operation;
+        let CapturedOperation { kind, key, value, time, expiry, wall_expiry } = *operation;
         let bytes = size_of::<Header>() + key.len() + value.len();
         self.bytes += bytes;
         self.bytes_max = bytes_max;
@@ -75,7 +80,15 @@ impl ChangeBuffer {
             return false;
         }
 
-        self.headers.push(Header { commit, expiry, key_len: key.len(), value_len: value.len(), kind });
+        self.headers.push(Header {
+            commit,
+            time,
+            expiry,
+            wall_expiry,
+            key_len: key.len() as u32,
+            value_len: value.len() as u32,
+            kind,
+        });
         self.inline.extend_from_slice(key);
         if !knobs::WATCH_SHARED_BYTES_MIN.is_reached(&CurrentEnv, value.len()) {
             self.inline.extend_from_slice(value);
@@ -96,6 +109,12 @@ impl ChangeBuffer {
         self.headers.get(self.headers_read).map(|header| header.commit)
     }
 
+    /// Returns the commit time of the next operation, which must exist.
+    #[inline]
+    pub(super) fn next_time(&self) -> u64 {
+        self.headers[self.headers_read].time
+    }
+
     /// Returns true if the buffer was filled by several commits, but is far from its limit.
     pub(super) fn is_short_burst(&self) -> bool {
         self.bytes < self.bytes_max / 8 && matches!(&self.headers[..], [first, .., last] if first.commit != last.commit)
@@ -104,7 +123,8 @@ impl ChangeBuffer {
     /// Reads the next operation, which must exist.
     #[inline]
     pub(super) fn pop(&mut self) -> CapturedOperation<'_> {
-        let Header { kind, key_len, value_len, expiry, .. } = self.headers[self.headers_read];
+        let Header { kind, key_len, value_len, time, expiry, wall_expiry, .. } = self.headers[self.headers_read];
+        let (key_len, value_len) = (key_len as usize, value_len as usize);
         let (key, rest) = self.inline[self.inline_read..].split_at(key_len);
         self.headers_read += 1;
         self.inline_read += key_len;
@@ -116,7 +136,7 @@ impl ChangeBuffer {
             self.current = self.shared.pop_front().expect("pushed with its header");
             &self.current
         };
-        CapturedOperation { kind, key, value, expiry }
+        CapturedOperation { kind, key, value, time, expiry, wall_expiry }
     }
 
     /// Empties the buffer, keeping its allocations.

@@ -8,8 +8,9 @@
 //! - A subscription starts under the leader's lock together with its snapshot, so there is no gap between the two.
 //! - It yields whole batches in commit order, until it reports why it ended.
 //! - It yields no change before that change is readable.
+//! - It yields a deletion for each value that expires, after the commits before that time and before those after it.
 //!
-//! **Tripped by** `watch_starts_late`, `watch_lag_unreported` and `watch_before_sync`.
+//! **Tripped by** `watch_starts_late`, `watch_lag_unreported`, `watch_before_sync` and `watch_misses_expiry`.
 //!
 //! | File | Purpose |
 //! |---|---|
@@ -17,15 +18,19 @@
 //! | `range_index` | finding the subscriptions that match a key |
 //! | `buffer` | captured operations |
 //! | `subscription` | the reader's side |
+//! | `expiries`, `timer` | when the reader's keys expire, and waking it then |
 
 mod buffer;
+mod expiries;
 mod range_index;
 mod registry;
 mod subscription;
+mod timer;
 
 pub(crate) use buffer::CapturedOperation;
 pub(in crate::lsm) use registry::{WatchEnd, Watches};
 pub(crate) use subscription::{Delivery, Subscription};
+pub(in crate::lsm) use timer::ExpiryTimer;
 
 use super::state::Core;
 use crate::base::Error;
@@ -38,10 +43,11 @@ impl<E: Env> Core<E> {
     /// Captures a commit group that follows `seq`. Only the leader calls this.
     #[inline(never)]
     pub(super) fn capture_changes<'a>(&self, mut seq: SeqNum, batches: impl Iterator<Item = &'a WriteBatch>) {
+        let time = self.clock.now(&self.env);
         for batch in batches {
             seq.0 += batch.len() as u64;
             let clock_skew = if batch.expires() { self.clock.skew(&self.env).unwrap_or(0) } else { 0 };
-            self.watches.capture(batch, seq, clock_skew, self.releasable());
+            self.watches.capture(batch, seq, (time, clock_skew), self.releasable());
             planted!(self.env, "watch_lag_unreported" => self.watches.forget_lag());
         }
     }

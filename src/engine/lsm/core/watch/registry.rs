@@ -127,12 +127,12 @@ impl Watches {
     }
 
     /// Captures `batch`, to be released when its last sequence number, `commit`, is readable.
-    pub(super) fn capture(&self, batch: &WriteBatch, commit: SeqNum, clock_skew: i64, readable: SeqNum) {
+    pub(super) fn capture(&self, batch: &WriteBatch, commit: SeqNum, clock: (u64, i64), readable: SeqNum) {
         let Registry { index, subscribers, stopped: None } = &mut *self.registry.lock() else { return };
         let is_ready = commit <= readable;
         for operation in batch.iter() {
             let keyspace = operation.keyspace;
-            let operation = CapturedOperation::new(operation, clock_skew);
+            let operation = CapturedOperation::new(operation, clock);
             if operation.kind != ValueKind::RangeDelete {
                 let mut shared = None;
                 for range in index.containing(keyspace, operation.key) {

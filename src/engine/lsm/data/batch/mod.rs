@@ -44,28 +44,10 @@ pub struct WriteBatch {
     /// One more than [`encoded_at`](Self::encoded_at), or 0.
     encoded_before: u64,
     is_transaction: bool,
-    pub(crate) typed_writes: TypedWrites,
 }
 
 // A larger batch would be moved by calls to `memcpy`, which add 2% to the instructions of a put.
 const _: () = assert!(size_of::<WriteBatch>() <= 128);
-
-/// The tokens by which typed maps know that a batch or transaction may still write their values. They are behind
-/// a pointer that is small and cheap to drop, because most batches have none.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TypedWrites(Option<Arc<Vec<Arc<()>>>>);
-
-impl TypedWrites {
-    #[inline]
-    pub(crate) fn hold(&mut self, tokens: impl IntoIterator<Item = Arc<()>>) {
-        for token in tokens {
-            let held = Arc::make_mut(self.0.get_or_insert_default());
-            if !held.iter().any(|held| Arc::ptr_eq(held, &token)) {
-                held.push(token);
-            }
-        }
-    }
-}
 
 impl WriteBatch {
     /// Returns an empty batch.
@@ -319,7 +301,6 @@ impl WriteBatch {
         timed.accepted()?;
         timed.encoded_before = self.encoded_before;
         timed.is_transaction = self.is_transaction;
-        timed.typed_writes = std::mem::take(&mut self.typed_writes);
         *self = timed;
         Ok(())
     }
@@ -350,7 +331,6 @@ impl WriteBatch {
         self.merged = Box::default();
         self.expiry_offsets.clear();
         self.encoded_before = 0;
-        self.typed_writes.0 = None;
     }
 
     /// Appends the operations in `other` to this batch.
@@ -361,7 +341,6 @@ impl WriteBatch {
         if let Some(seq) = other.encoded_at() {
             self.set_encoded_at(self.encoded_at().map_or(seq, |own| own.min(seq)));
         }
-        self.typed_writes.hold(other.typed_writes.0.iter().flat_map(|held| held.iter().cloned()));
         for operation in other.iter() {
             self.push(operation);
         }

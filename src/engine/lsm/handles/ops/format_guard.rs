@@ -5,18 +5,18 @@ use crate::base::{Error, Result};
 use crate::lsm::reads::value::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(crate) type AcceptsRecord = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
+/// The key of a catalog record, and what it has to satisfy.
+pub(crate) type RecordCondition = (Vec<u8>, Box<dyn Fn(&[u8]) -> bool + Send + Sync>);
 
-/// A condition on a catalog record, which is checked once after each refresh.
+/// Conditions that are checked once after each refresh.
 pub(super) struct FormatGuard {
-    key: Vec<u8>,
-    accepts: AcceptsRecord,
+    conditions: Vec<RecordCondition>,
     checked_seq: AtomicU64,
 }
 
 impl FormatGuard {
-    pub(super) fn new(key: &[u8], accepts: AcceptsRecord) -> FormatGuard {
-        FormatGuard { key: key.to_vec(), accepts, checked_seq: AtomicU64::new(u64::MAX) }
+    pub(super) fn new(conditions: Vec<RecordCondition>) -> FormatGuard {
+        FormatGuard { conditions, checked_seq: AtomicU64::new(u64::MAX) }
     }
 
     /// `read` looks a key up in the catalog as of `seq`.
@@ -24,10 +24,12 @@ impl FormatGuard {
         if self.checked_seq.load(Ordering::Relaxed) == seq.0 {
             return Ok(());
         }
-        if read(&self.key)?.is_some_and(|record| !(self.accepts)(&record)) {
-            return Err(Error::invalid_argument(format_args!(
-                "map {map:?} was migrated or moved after this handle was opened; open it with its new definition"
-            )));
+        for (key, accepts) in &self.conditions {
+            if read(key)?.is_some_and(|record| !accepts(&record)) {
+                return Err(Error::invalid_argument(format_args!(
+                    "map {map:?} has changed its type or name since this handle was opened; open it with its new definition"
+                )));
+            }
         }
         self.checked_seq.store(seq.0, Ordering::Relaxed);
         Ok(())

@@ -17,7 +17,7 @@
 //! merge operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore
 //! retried, and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
-use super::format_guard::{AcceptsRecord, FormatGuard};
+use super::format_guard::{FormatGuard, RecordCondition};
 use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
@@ -298,13 +298,17 @@ impl<E: Env> ReadOnly<E> {
         recorded_version(&self.seen().names, self.keyspace)
     }
 
+    pub(crate) fn env(&self) -> &E {
+        &self.inner.env
+    }
+
     pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly<E> {
         ReadOnly { keyspace, guard: None, ..self.clone() }
     }
 
     /// Makes reads fail whenever the catalog has a record at `key` that is not accepted.
-    pub(crate) fn guarded(self, key: &[u8], accepts: AcceptsRecord) -> ReadOnly<E> {
-        ReadOnly { guard: Some(Arc::new(FormatGuard::new(key, accepts))), ..self }
+    pub(crate) fn guarded(self, conditions: Vec<RecordCondition>) -> ReadOnly<E> {
+        ReadOnly { guard: Some(Arc::new(FormatGuard::new(conditions))), ..self }
     }
 
     fn read_catalog(&self, seen: &Arc<ScanState<E>>, key: &[u8]) -> Result<Option<Value>> {

@@ -57,7 +57,6 @@ use crate::lsm::core::isolation::recent_commits::Checking;
 use crate::lsm::core::isolation::reservations::Committer;
 use crate::lsm::core::isolation::validation::Validation;
 use crate::lsm::core::state::Core;
-use crate::lsm::data::batch::TypedWrites;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::MergingIterator;
@@ -190,8 +189,6 @@ pub struct Transaction<E: Env = StdEnv> {
     held_locks: Option<HeldLocks<E>>,
     /// The last deadlock error, kept so that the transaction is retried even if its closure swallows the error.
     deadlock: Option<Error>,
-    /// Dropped only after the commit has become visible.
-    pub(crate) typed_writes: TypedWrites,
 }
 
 impl<E: Env> Engine<E> {
@@ -231,7 +228,6 @@ impl<E: Env> Engine<E> {
             savepoints,
             held_locks,
             deadlock: None,
-            typed_writes: TypedWrites::default(),
         }
     }
 }

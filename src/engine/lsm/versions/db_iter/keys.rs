@@ -26,6 +26,15 @@ impl DbIterator {
     }
 
     /// Stops computing values. The caller must only read keys from now on.
+    pub(crate) fn count_entries(mut self) -> Result<u64> {
+        self.skip_values();
+        let mut count = 0;
+        while self.step(true, |_| Ok(())).transpose()?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
     pub(crate) fn skip_values(&mut self) {
         self.view.keys_only = true;
         for cursor in self.front.cursor.iter_mut().chain(&mut self.back.cursor) {

@@ -22,9 +22,9 @@ pub fn open(case: &Path) -> Result<usize, Failure> {
         ensure(is_refused(db.map(INDEXED)), "a map opens without its indexes")?;
     }
     for job in Job::ALL {
-        // No job may start over, which would hide misread state. Opening a finished index samples some rows.
-        let expected = if Some(job) == Job::interrupted_in(case) { ROWS / 2..ROWS } else { 0..ROWS / 2 };
-        let rows = job.run(&db)?;
+        // No job may start over, which would hide misread state. Verifying the indexes visits each row once more.
+        let expected = if Some(job) == Job::interrupted_in(case) { ROWS / 2..ROWS } else { 0..1 };
+        let rows = job.run(&db)?.wrapping_sub(if job == Job::IndexBuild { ROWS } else { 0 });
         ensure(expected.contains(&rows), &format!("the {} visits {rows} rows instead of {expected:?}", job.name()))?;
     }
     check(&db, ROWS)?;
