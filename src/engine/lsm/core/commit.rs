@@ -141,8 +141,11 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn begin_empty_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
         let durability = commit.durability;
         self.options.check_durability(durability)?;
-        let info = self.commit(PendingCommit { durability: durability.min(Durability::Os), ..commit })?;
-        Ok(VisibleCommit { info, durability, started: None })
+        // It follows the commits that still await their sync, and is finished only when those are readable.
+        let seq = self.visible();
+        let CommitInfo { lsn, .. } =
+            self.commit(PendingCommit { durability: durability.min(Durability::Os), ..commit })?;
+        Ok(VisibleCommit { info: CommitInfo { seq, lsn }, durability, started: None })
     }
 
     /// Waits until `commit` is as durable as requested.
