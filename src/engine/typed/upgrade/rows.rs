@@ -140,7 +140,15 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         let name = scratch_name(hash64(format!("{purpose} {name}").as_bytes(), version.into()));
         let mut load = BulkLoad::of_maps(self.db);
         let target = load.create(&name, self.db.find_keyspace(&name).as_ref(), on_duplicate)?;
-        produce(&mut |row| load.put(target, (row.key, row.value), row.expiry, row.origin))?;
+        let mut is_empty = true;
+        produce(&mut |row| {
+            is_empty = false;
+            load.put(target, (row.key, row.value), row.expiry, row.origin)
+        })?;
+        // A load creates keyspaces only if it has a table.
+        if is_empty {
+            load.delete(target, &[])?;
+        }
         load.commit()?;
         self.db.env().reached("map.saved_step_output");
         self.db.internal_keyspace(&name).map(Scratch)
