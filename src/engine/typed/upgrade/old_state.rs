@@ -99,8 +99,9 @@ impl<E: Env> RowFlow<'_, '_, E> {
 
         let (name, snapshot) = (&*types.name, &self.moment.snapshot);
         let Some(keyspace) = self.db.find_keyspace(name) else {
-            // Had the user not skipped a release, the map would have rows.
-            if let Some(edge) = self.edges.iter().find(|edge| edge.to().0 == name) {
+            // Had the user not skipped a release, the map would have rows, unless it gets its first ones later.
+            let is_later = |at| self.graph.lineage(node(types)).any(|later| later == at);
+            if let Some(edge) = self.edges.iter().find(|edge| edge.to().0 == name && !is_later(edge.to())) {
                 return Err(unavailable(types, edge.to().1));
             }
             return Ok(SnapshotRows { snapshot: snapshot.clone(), exists: false });
