@@ -87,13 +87,16 @@ impl<'a> StepGraph<'a> {
 
     fn check_start(&self, edge: Edge<'a>) -> Result<()> {
         let (from, to) = (edge.from(), edge.to());
+        // A map may first fill another, and in a later release be merged into it.
+        let is_repeated =
+            |other: &Edge<'a>| other.to() == to || other.to().0 == to.0 && other.is_move() == edge.is_move();
         let problem = if from.1 == 0 {
             "can never run, because versions start at 1".into()
         } else if edge.is_move() && from.0 == to.0 {
             "moves its rows to the same map; use `convert`".into()
         } else if self.declared_at(from).is_some() && !edge.is_copy() {
             "starts at the declared version; raise that with `MapDef::version`".into()
-        } else if self.edges_from(from).iter().filter(|other| other.to().0 == to.0).count() > 1 {
+        } else if self.edges_from(from).iter().filter(|other| is_repeated(other)).count() > 1 {
             format!("to map {:?} is declared twice; each row goes through every step, so declare it only once", to.0)
         } else {
             return edge.step.from.validate();
