@@ -55,9 +55,9 @@ mod words;
 pub use config::parameters;
 pub use metrics::stats;
 pub use os::allocator;
-pub use os::daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
+pub use os::daemon::{begin_log, log_to_stderr, report_failure, start_in_background, starts_in_background};
 #[doc(hidden)]
-pub use os::{log_format::log_line, umask::exclude_others, umask::restrict_files, version::set_commit};
+pub use os::{umask::exclude_others, umask::restrict_files, version::set_commit};
 #[doc(hidden)]
 pub use planted::{MARKS, PLANTED_BUGS};
 pub use process::run;

@@ -15,8 +15,21 @@ fn refused_in(dir: &Path, flags: &[&str]) -> String {
     let Output { status, stderr, .. } = command(dir, flags).output().expect("aikv runs");
     let text = String::from_utf8(stderr).expect("text");
     assert_eq!(status.code(), Some(1), "{text}");
-    assert!(text.starts_with("aikv: ") && text.lines().count() == 1, "{text}");
+    assert!(text.contains("aikv: ") && text.lines().count() == 1, "{text}");
     text
+}
+
+#[test]
+fn a_failed_start_is_logged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = dir.path().join("log");
+    let flags = ["--aclfile", "/no/such/file", "--logfile", log.to_str().expect("text")];
+    let data = dir.path().join("data");
+    assert!(refused_in(&data, &flags[..2]).contains("ERROR aikv: cannot read the aclfile"));
+
+    assert!(refused_in(&data, &flags).starts_with("aikv: cannot read the aclfile"));
+    let logged = std::fs::read_to_string(&log).expect("the log");
+    assert!(logged.contains("ERROR aikv: cannot read the aclfile"), "{logged}");
 }
 
 #[test]

@@ -65,6 +65,6 @@ fn main() -> ExitCode {
 }
 
 fn report_failure(message: &str) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "{}", server::log_line(tracing::Level::ERROR, &format!("aikv: {message}")));
+    server::report_failure(message);
     ExitCode::FAILURE
 }

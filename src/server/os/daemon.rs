@@ -11,6 +11,7 @@ use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{Mode, OFlags};
 use tracing::level_filters::LevelFilter;
@@ -34,6 +35,9 @@ const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";
 
 /// The callback that changes the log level. It is set when logging is initialized.
 static SET_LEVEL: OnceLock<Box<dyn Fn(LevelFilter) + Send + Sync>> = OnceLock::new();
+
+/// Set once the log goes to standard error.
+static LOGS_TO_STDERR: AtomicBool = AtomicBool::new(false);
 
 /// A log file that is reopened for each line, so that it is recreated after log rotation.
 struct LogFile {
@@ -112,6 +116,16 @@ pub fn log_to_stderr(level: &str) {
 
 fn init_stderr_log(level: &str, syslog: Option<Syslog>) {
     begin(level, BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal(), syslog);
+    LOGS_TO_STDERR.store(true, Ordering::Relaxed);
+}
+
+/// Reports why the process ends, both in the log and to whoever started it.
+pub fn report_failure(message: &str) {
+    let message = format!("aikv: {message}");
+    tracing::error!("{message}");
+    if !LOGS_TO_STDERR.load(Ordering::Relaxed) {
+        let _ = writeln!(std::io::stderr(), "{}", log_format::log_line(tracing::Level::ERROR, &message));
+    }
 }
 
 /// Initializes logging from the configuration.

@@ -29,7 +29,7 @@ fn is_active(format: LogFormat) -> bool {
 
 /// Formats a message as a log line, or returns it unchanged in plain text mode. This matters in containers, where all
 /// output is merged into the log.
-pub fn log_line(level: Level, message: &str) -> String {
+pub(crate) fn log_line(level: Level, message: &str) -> String {
     if is_active(LogFormat::Legacy) {
         return message.to_owned();
     }
