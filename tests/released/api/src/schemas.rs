@@ -14,8 +14,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub const INTERRUPTED: &str = "interrupted";
 /// Enough rows for a job to commit three batches.
 pub const ROWS: u32 = 600;
-/// The row at which a job is interrupted, in its second batch.
-const INTERRUPTED_ROW: u32 = 400;
 
 #[derive(Debug, Deserialize, PartialEq, Serialize, postcard_schema::Schema)]
 pub struct Account {
@@ -78,17 +76,11 @@ pub fn samples() -> Vec<(Sample, Label)> {
     [f64::NEG_INFINITY, -1.5, 0.0, 0.1, f64::INFINITY].map(sample).into()
 }
 
-// These are statics because an index function cannot capture anything.
+// This is a static because an index function cannot capture anything.
 static VISITS: AtomicU32 = AtomicU32::new(0);
-static HANG_AT: AtomicU32 = AtomicU32::new(u32::MAX);
 
 fn visit_row() {
-    if VISITS.fetch_add(1, Relaxed) == HANG_AT.load(Relaxed) {
-        println!("1");
-        loop {
-            std::thread::park();
-        }
-    }
+    VISITS.fetch_add(1, Relaxed);
 }
 
 fn convert(account: Account) -> Account {
@@ -132,18 +124,5 @@ impl Job {
             }
         }
         Ok(VISITS.load(Relaxed))
-    }
-
-    /// Runs part of the job, prints `1`, and waits to be killed.
-    pub fn run_until_killed(self, db: &DB) -> Result<(), Failure> {
-        // A migration starts with a dry run, and each index is built in its own pass.
-        let earlier_passes = match self {
-            Job::Migration => 1,
-            Job::IndexBuild => 2,
-            Job::Copy => 0,
-        };
-        HANG_AT.store(earlier_passes * ROWS + INTERRUPTED_ROW, Relaxed);
-        self.run(db)?;
-        Err(format!("the {} has finished", self.name()).into())
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::{expect, killed, noise, text};
 use aidb::{
-    ColdStorage, CompactionStyle, Compression, DB, Durability, Keyspace, KeyspaceOptions, Options, TransactionOptions,
-    WriteBatch, WriteOptions,
+    ColdStorage, Compression, DB, Durability, Keyspace, KeyspaceOptions, Options, TransactionOptions, WriteBatch,
+    WriteOptions,
 };
 use aidb_released::{Entries, Entry, Failure, keys, keyspace_options, now_ms, operator};
 use std::collections::BTreeMap;
@@ -251,60 +251,6 @@ pub fn make(dir: &Path) -> Result<(), Failure> {
     let steps = killed("write-database", &dead.join("data"), 1200)?;
     expect(&dead, "expected.txt", &Model::after(steps).entries())?;
     expect(&dead, "expected-or.txt", &Model::after(steps + 1).entries())
-}
-
-/// Makes databases with options that have come later: blocks as long as they can be, and no write-ahead log.
-pub fn options(dir: &Path) -> Result<(), Failure> {
-    let long = dir.join("database/long-blocks");
-    std::fs::create_dir_all(&long)?;
-    std::fs::write(long.join("keys"), format!("1 {}\n", "2d".repeat(32)))?;
-    let options = Options {
-        block_bytes: 64 << 10,
-        table_bytes: 128 << 10,
-        compaction_style: CompactionStyle::Tiered,
-        encryption: keys(&long)?,
-        cold: Some(ColdStorage::at(std::path::absolute(long.join("cold"))?)),
-        ..small()
-    };
-    let mut writer = Writer::open(&long.join("data"), options, Model::default())?;
-    writer.steps(0..500)?;
-    writer.close(&long)?;
-
-    let case = dir.join("database/without-log");
-    std::fs::create_dir_all(&case)?;
-    std::fs::write(case.join("without-log"), "")?;
-    let options = Options { wal: false, durability: Durability::Buffered, ..small() };
-    let (db, mut model) = (DB::open(case.join("data"), options)?, Model::default());
-    for n in 0..1500 {
-        let (key, value) = (key(n * 7 % 1000), text(n, 60));
-        db.put(&key, &value)?;
-        model.put("", &key, &value, 0);
-    }
-    db.close()?;
-    expect(&case, "expected.txt", &model.entries())
-}
-
-/// Makes a database that many short runs have written: they share a segment of the log, and their small tables were merged.
-pub fn short_runs(dir: &Path) -> Result<(), Failure> {
-    let case = dir.join("database/short-runs");
-    std::fs::create_dir_all(&case)?;
-    let mut model = Model::default();
-    for run in 0..24 {
-        let options = Options { merge_operator: operator(""), ..Options::default() };
-        let mut writer = Writer::open(&case.join("data"), options, model)?;
-        writer.steps(run * 4..run * 4 + 4)?;
-        if run < 12 {
-            // Each of these values fills a block alone.
-            writer.write(&[Do::Put("", format!("alone:{run:02}").into_bytes(), text(run, 100).repeat(200))])?;
-            writer.db.flush()?;
-        }
-        if run == 6 {
-            writer.db.force_compaction()?;
-        }
-        writer.db.close()?;
-        model = writer.model;
-    }
-    expect(&case, "expected.txt", &model.entries())
 }
 
 /// Writes what lies at the edge of what can be stored, and by the other ways in.

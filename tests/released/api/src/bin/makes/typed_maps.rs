@@ -1,8 +1,8 @@
 //! A replicated map with typed maps that was killed, and its backup.
 
+use crate::CENTURY;
 use crate::killed;
 use crate::maps::{founders, note_members};
-use crate::schemas::CENTURY;
 use crate::stores::Maker;
 use aidb_released::nodes::take_ports;
 use aidb_released::schemas::has_ttl;

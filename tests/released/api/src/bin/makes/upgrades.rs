@@ -1,8 +1,8 @@
 //! Databases after an upgrade of several maps, and one that was killed during it.
 
+use crate::CENTURY;
 use crate::databases::small;
 use crate::killed;
-use crate::schemas::CENTURY;
 use crate::stores::Maker;
 use aidb::{DB, Durability, Options};
 use aidb_released::schemas::{INTERRUPTED, ROWS, has_ttl};
