@@ -13,6 +13,10 @@ use std::time::Duration;
 const MAPS: [MapDef<u8, u32, Postcard>; 2] = [MapDef::new(MAP_NAMES[0]), MapDef::new(MAP_NAMES[1])];
 /// Would read each number as half of itself.
 const IMPOSTOR: MapDef<u8, i32, Postcard> = MapDef::new(MAP_NAMES[0]);
+/// Writes the same bytes, and extends the recorded schema.
+const WIDENED: MapDef<u8, u128, Postcard> = MapDef::new(MAP_NAMES[0]);
+/// Fits the original schema, but not the extended one.
+const HALF_WIDENED: MapDef<u8, u64, Postcard> = MapDef::new(MAP_NAMES[0]);
 /// Puts two values under one key, and replies with the first map's old value. It gives up afterward if the flag is set.
 const PUT_PAIR: CommandDef<PairArgument, Result<Option<u32>, ()>, Postcard> = CommandDef::new("pair");
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -116,6 +120,8 @@ impl MapClient {
         let value = self.new_number();
         if ttl_ms.is_some() {
             self.rows(|history| history.announce_ttl(value));
+        } else if !is_async && value.is_multiple_of(3) {
+            return self.put_widened(key, value);
         }
         let put = || match ttl_ms {
             Some(ttl_ms) => map.put_with_ttl(&key.get(), &value, Duration::from_millis(ttl_ms)),
@@ -255,6 +261,13 @@ impl MapClient {
             self.db.snapshot()?;
         }
         self.require(is_valid(), "wrong-mirror", || format!("a mirror has the rows {seen:?}"));
+        Ok(())
+    }
+
+    fn put_widened(&self, key: RowKey, value: u32) -> Result<()> {
+        self.check_puts(&[value], || self.db.map(WIDENED)?.put(&key.get(), &u128::from(value)).map(|()| None))?;
+        let opens = self.db.snapshot()?.map(HALF_WIDENED).is_ok();
+        self.require(!opens, "wrong-read", || "a map opens with a narrower type than it was written with".into());
         Ok(())
     }
 

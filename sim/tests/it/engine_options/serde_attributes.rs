@@ -89,6 +89,8 @@ impl Document {
     fn is_lost_in_json(&self) -> bool {
         match self {
             Document::Aliased { new: Some(Wrapped(None)), .. } => true,
+            // It would read back as `Short`.
+            Document::Untagged(Untagged::Long { .. }) => true,
             Document::Ratio(Some(ratio)) => !ratio.is_finite(),
             Document::Sealed(_, document) => document.is_lost_in_json(),
             Document::List(documents) => documents.iter().any(Document::is_lost_in_json),

@@ -146,7 +146,8 @@ fn no_corrupt_byte_makes_a_step_run_twice() {
 fn a_full_disk_leaves_the_old_maps_usable_and_frees_the_partial_work() {
     let config = world(Vec::new());
     let mut refusals = 0;
-    for io in sampled(upgrade_ios(&config), 3) {
+    // At many operations, a full disk poisons the engine instead.
+    for io in sampled(upgrade_ios(&config), 16) {
         let full = FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 3, salt: io } };
         let outcome = run(&WorldConfig { plan: world(vec![full]).plan, ..config.clone() }, |harness| {
             process(harness, first_release);
