@@ -234,6 +234,13 @@ impl Salted {
         choices[self.below(choices.len() as u64) as usize]
     }
 
+    /// Puts `items` in a random order.
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in (1..items.len()).rev() {
+            items.swap(last, self.below(last as u64 + 1) as usize);
+        }
+    }
+
     /// Makes a weighted random choice from `table`. See [`choose_by`].
     pub(crate) fn choose<T: Copy>(&mut self, table: &[(T, u64)]) -> T {
         choose_by(table, |n| self.below(n))

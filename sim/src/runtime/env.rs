@@ -152,6 +152,20 @@ impl SimEnv {
         }
     }
 
+    /// Runs `body` as the build `code_id` of an application. Other code, such as a user's own test, has no code ID.
+    #[cfg(feature = "profiles")]
+    pub(crate) fn as_build<T>(&self, code_id: u64, body: impl FnOnce() -> T) -> T {
+        let set = |code_id| {
+            if let Caller::Fiber(world, me) = caller() {
+                world.core.borrow_mut().threads[me as usize].code_id = code_id;
+            }
+        };
+        set(Some(code_id));
+        let result = body();
+        set(None);
+        result
+    }
+
     /// Returns a number below `n` for the workload, decided by the chooser.
     pub fn below(&self, n: u64) -> u64 {
         live_world().map_or(0, |world| world.core.borrow_mut().chooser.below(Stream::Workload, n))
@@ -283,6 +297,11 @@ impl Env for SimEnv {
             Caller::Dying => Err(io::Error::other("the process is being killed")),
             _ => Ok(self.spawn_local(name, body)),
         }
+    }
+
+    fn code_id(&self, _functions: &[usize]) -> Option<u64> {
+        let Caller::Fiber(world, me) = caller() else { return None };
+        world.core.borrow().threads[me as usize].code_id
     }
 
     fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {

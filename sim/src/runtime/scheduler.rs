@@ -100,6 +100,8 @@ pub(crate) struct Thread {
     /// The earliest timer deadline registered while polling the fiber's future.
     pub(crate) poll_deadline_ns: Option<u64>,
     pub(crate) marks: ThreadMarks,
+    /// What `Env::code_id` returns on this thread.
+    pub(crate) code_id: Option<u64>,
     priority: u64,
 }
 

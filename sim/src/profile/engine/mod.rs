@@ -15,7 +15,7 @@
 //! | `space.rs`, `raw.rs`, `typed/`, `poller.rs` | the same calls on raw keys and typed maps, blocking or async |
 //! | `client.rs` | one client, which dispatches to the files below |
 //! | `write.rs`, `edits.rs`, `attempt.rs`, `counter.rs` | writes and transactions |
-//! | `upgrades/` | an application that upgrades several maps together |
+//! | `upgrades/` | an application with a generated history of releases |
 //! | `read.rs`, `walk.rs`, `handles.rs`, `watcher.rs` | reads, the handles that they use, and watches |
 //! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
 //! | `recorder.rs` | the history, and the checks after each recovery |

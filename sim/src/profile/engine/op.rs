@@ -214,6 +214,7 @@ pub(crate) enum Release {
     Previous,
     Same,
     Newer,
+    /// One that skips up to five.
     AfterNext,
     /// A newer one whose step rejects a row.
     Broken,

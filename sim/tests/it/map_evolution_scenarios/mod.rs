@@ -1,49 +1,44 @@
-//! Migrations, copies and index builds with a fault at each disk operation, and indexes under races and repairs.
+//! Generated histories of releases with a fault at each disk operation, and indexes under races and repairs.
 
-mod evolution;
 mod recovery;
 
-use super::support::{DIR, Db, power_fails, run_fault_free, run_once, shuffled, small, sync_fails};
-use super::support::{with_planted_bug, write_fails};
+use super::support::{DIR, Db, power_fails, run_fault_free, run_once, shuffled, small, sync_fails, write_fails};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::repair_in;
 use aidb::{ErrorKind, Index, IndexedMap, MapDef, Options, Plain, RepairOptions, Result, TransactionOptions, backup};
-use aidb_sim::story::{files, flip, healed, process, told, world};
-use aidb_sim::test_scale::sampled;
-use aidb_sim::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};
-use evolution::Evolution;
+use aidb_sim::case::Case;
+use aidb_sim::profile::Profile;
+use aidb_sim::story::{files, flip, healed, told};
+use aidb_sim::test_scale::{sampled, scaled};
+use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Outcome, SimEnv};
 use std::path::Path;
-use std::rc::Rc;
 use std::time::Duration;
 
-fn low_limits() -> WorldConfig {
-    let mut config = world(Vec::new());
-    config.faults.low_limits = true;
-    config
+/// A workload that does nothing but start releases of the shop. The seed decides what they change.
+fn releases(seed: u64) -> Case {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/sim/0183-step-reads-another-run.simcase");
+    let mut case = Case::read(&path).unwrap();
+    case.world.seed = seed;
+    case
 }
 
-/// Runs the first release, then `upgrades` more, and a last one without faults.
-fn evolve(config: &WorldConfig, upgrades: u32, events: Vec<FaultEvent>) -> Outcome {
-    run(&WorldConfig { plan: world(events).plan, ..config.clone() }, |harness| {
-        let evolution = Rc::new(Evolution::default());
-        for _ in 0..=upgrades {
-            let evolution = Rc::clone(&evolution);
-            let (_, result) = process(harness, move |env| evolution.start(env, DIR, &small()));
-            if !matches!(result, Some(Ok(()))) {
-                break;
-            }
-        }
-        healed(harness, move |env| evolution.start(env, DIR, &small()));
-    })
+fn run_with(case: &Case, events: Vec<FaultEvent>) -> Outcome {
+    let mut case = case.clone();
+    case.world.plan = FaultPlan::Explicit(events);
+    Profile::Engine.run(&case).outcome
 }
 
+#[test]
+fn skipping_releases_gives_the_same_rows_as_running_each() {
+    for seed in 0..scaled(20, 1_000) {
+        assert_eq!(run_with(&releases(seed), Vec::new()).violation, None, "seed {seed}");
+    }
+}
+
+/// Each disk operation gets its fault in another history.
 fn survives_everywhere(fault: fn(u64) -> FaultEvent) {
-    let config = low_limits();
-    // These are the operations of a first release, a migration, a new index and a copy.
-    let baseline = evolve(&config, 2, Vec::new());
-    assert_eq!(baseline.violation, None);
-    for io in sampled(0..baseline.mutating_ios, 5) {
-        assert_eq!(evolve(&config, 3, vec![fault(io)]).violation, None, "{:?}", fault(io));
+    for io in sampled(0..run_with(&releases(0), Vec::new()).mutating_ios, 5) {
+        assert_eq!(run_with(&releases(io), vec![fault(io)]).violation, None, "{:?}", fault(io));
     }
 }
 
@@ -68,17 +63,20 @@ fn upgrades_survive_a_failed_write() {
 }
 
 #[test]
-fn the_model_detects_planted_write_bugs() {
-    let config = low_limits();
-    for (bug, finding) in [
-        ("map_job_drops_expiry", "wrong rows"),
-        ("map_update_drops_expiry", "wrong rows"),
-        ("index_keeps_old_entry", "wrong index"),
-        ("index_keeps_old_expiry", "the wrong expiry"),
-        ("index_allows_duplicate", "wrong index"),
+fn the_model_detects_planted_bugs() {
+    for bug in [
+        "map_job_drops_expiry",
+        "map_update_drops_expiry",
+        "index_verifies_first_rows",
+        "index_keeps_old_entry",
+        "index_keeps_old_expiry",
     ] {
-        let violation = evolve(&with_planted_bug(Some(bug), config.clone()), 12, Vec::new()).violation.expect(bug);
-        assert!(violation.message.contains(finding), "{bug}: {violation}");
+        let is_found = |seed| {
+            let mut case = releases(seed);
+            case.world.planted.insert(bug.to_owned());
+            run_with(&case, Vec::new()).violation.is_some_and(|violation| violation.kind == "partial-upgrade")
+        };
+        assert!((0..200).any(is_found), "{bug}");
     }
 }
 

@@ -1,25 +1,33 @@
-//! A shop in a separate database, whose releases upgrade two maps together while other clients add orders to a third.
+//! A shop in a separate database, whose releases upgrade several maps together while other clients add orders to another.
 //!
-//! Each open of the main database, and any [`Start`](ShopCall::Start), runs the previous, the same or a newer release.
-//! `releases.rs` has their declarations, and the model of what an upgrade does.
+//! Each open of the main database, and any [`Start`](ShopCall::Start), runs the previous, the same or a newer release,
+//! which may skip some. `releases.rs` generates them, `maps.rs` declares them, and `model.rs` runs them one by one.
 //!
 //! **Invariants**
-//! - Both maps always have the same version, and exactly the rows that the model has for it.
+//! - All maps belong to one release, and have exactly the rows, expiries and index entries that the model has for it.
 //! - A release starts unless a newer one has upgraded the maps, and a rejected row or a full disk changes nothing.
+//! - No intermediate result outlasts an upgrade, or the open after a crash.
 //! - No acknowledged order is lost, and no ID is returned twice.
 //!
-//! **Tripped by** `ingest_switches_keyspaces_apart`, `map_upgrade_commits_each_map`,
-//! `index_build_forgets_other_indexes` and `sequence_block_not_synced`.
+//! **Tripped by** `ingest_switches_keyspaces_apart`, `map_upgrade_commits_each_map`, `map_job_drops_expiry`,
+//! `map_step_reads_other_run`, `index_verifies_first_rows`, `index_build_forgets_other_indexes` and
+//! `sequence_block_not_synced`.
 
+mod maps;
+mod model;
 mod releases;
 
-use super::Shared;
 use super::op::{Level, Release, ShopCall};
+use super::{Shared, may_lack_space};
 use crate::SimEnv;
+use crate::base::chooser::Salted;
 use crate::check::value::StepId;
+use crate::host::world;
 use crate::runtime::env::is_damaged;
 use aidb::{Durability, Engine, ErrorKind, Map, MapDef, Options, Plain, Result, Sequence, TransactionOptions};
-use releases::{Contents, Maps, RejectedRow};
+use aidb_engine::internal::has_scratch_keyspaces;
+use maps::{Build, Maps};
+use model::Contents;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
@@ -28,6 +36,8 @@ const ORDERS: MapDef<u64, StepId> = MapDef::new("orders");
 
 /// What outlasts the processes.
 pub(super) struct ShopHistory {
+    /// The releases that have been generated so far, by number.
+    releases: Vec<releases::Release>,
     /// The newest release that has been tried, and the last one before it that has started.
     newest: u32,
     previous: u32,
@@ -42,7 +52,16 @@ pub(super) struct ShopHistory {
 impl Default for ShopHistory {
     fn default() -> Self {
         let (possible, earlier) = (vec![Contents::default()], vec![Contents::default()]);
-        ShopHistory { newest: 1, previous: 1, possible, earlier, ids: BTreeSet::new(), orders: BTreeSet::new() }
+        let releases = vec![releases::Release::default()];
+        ShopHistory {
+            releases,
+            newest: 1,
+            previous: 1,
+            possible,
+            earlier,
+            ids: BTreeSet::new(),
+            orders: BTreeSet::new(),
+        }
     }
 }
 
@@ -60,13 +79,24 @@ impl ShopHistory {
         found
     }
 
-    fn choose(&mut self, release: Release) -> u32 {
+    fn release(&mut self, number: u32) -> &releases::Release {
+        while self.releases.len() <= number as usize {
+            self.releases.push(self.releases[self.releases.len() - 1].next(world().seed()));
+        }
+        &self.releases[number as usize]
+    }
+
+    fn upgraded(&mut self, state: &Contents, release: u32) -> Contents {
+        (state.release + 1..=release).fold(state.clone(), |state, number| state.upgraded(self.release(number)))
+    }
+
+    fn choose(&mut self, release: Release, random: &mut Salted) -> u32 {
         match release {
             Release::Previous => return self.previous,
             Release::Same => {}
             Release::Newer => self.newest += 1,
-            Release::AfterNext => self.newest += 2,
-            Release::Broken => return self.newest + 1,
+            Release::AfterNext => self.newest += random.pick(&[2, 2, 3, 6]),
+            Release::Broken => return self.newest + random.pick(&[1, 3]),
         }
         self.newest
     }
@@ -98,8 +128,8 @@ impl Shop {
         });
         let shop = opened.map_err(|error| shared.record_side_error(|| "opening the shop".into(), &error)).ok()?;
 
-        let choice = crate::roll(crate::host::world().seed(), "the shop's release", opening);
-        let release = [Release::Previous, Release::Same, Release::Newer][choice as usize % 3];
+        let choice = crate::roll(world().seed(), "the shop's release", opening);
+        let release = [Release::Previous, Release::Same, Release::Newer, Release::AfterNext][choice as usize % 4];
         shop.call(shared, (choice >> 8) as StepId, ShopCall::Start(release));
         Some(shop)
     }
@@ -137,48 +167,79 @@ impl Shop {
         Ok(())
     }
 
-    /// Upgrades the maps, checks them, and changes both in one transaction.
+    /// Upgrades the maps, checks them, and changes them in one transaction.
     fn start(&self, shared: &Shared, id: StepId, choice: Release) -> Result<()> {
-        let [stored, of_stock] = releases::stored_versions(&self.engine)?;
+        self.check_no_scratch(shared);
+        let stored = maps::stored_release(&self.engine)?;
         let before = shared.with(|state| state.own.shop.at(stored));
-        if stored != of_stock || before.is_empty() {
-            shared.fail("partial-upgrade", format!("step {id} finds the versions {stored} and {of_stock}"));
+        let Some(definitions) = before.first().map(|state| state.maps.keys()) else {
+            shared.fail("partial-upgrade", format!("step {id} finds release {stored}"));
             return Ok(());
+        };
+        for definition in definitions {
+            if !maps::is_stored(&self.engine, *definition)? {
+                shared.fail("partial-upgrade", format!("step {id} finds release {stored} without {definition:?}"));
+                return Ok(());
+            }
         }
 
-        let release = shared.with(|state| state.own.shop.choose(choice));
-        let expected = Vec::from_iter(before.iter().map(|state| state.upgraded(release)));
-        shared.with(|state| state.own.shop.allow(&expected));
-        let rejected = RejectedRow::new((choice == Release::Broken).then_some(id % 8));
-        let maps = match Maps::open(&self.engine, stored, release, &rejected) {
+        let random = &mut Salted::new(crate::roll(world().seed(), "the shop's start", id.into()));
+        let (release, expected) = shared.with(|state| {
+            let history = &mut state.own.shop;
+            let number = history.choose(choice, random);
+            let expected = Vec::from_iter(before.iter().map(|state| history.upgraded(state, number)));
+            history.allow(&expected);
+            (history.release(number).clone(), expected)
+        });
+        let (env, number) = (self.engine.env(), release.number);
+        env.tell(|| format!("the shop goes from release {stored} to {release:?}"));
+        let build = Build::new(release, choice == Release::Broken, random);
+
+        let opened = env.as_build(build.code_id(), || Maps::open(&self.engine, &build, random));
+        self.check_no_scratch(shared);
+        let maps = match opened {
             Ok(maps) => maps,
             Err(error) => {
                 // The maps are read once more after the switch.
                 if !matches!(error.kind(), ErrorKind::Io | ErrorKind::Corruption { .. }) {
                     self.narrow(shared, before);
                 }
-                let is_too_old = *error.kind() == ErrorKind::VersionMismatch { stored, declared: release };
-                return if is_too_old && release < stored || rejected.was_reached() { Ok(()) } else { Err(error) };
+                let is_refusal = matches!(error.kind(), ErrorKind::VersionMismatch { .. } | ErrorKind::InvalidArgument);
+                return if is_refusal && (number < stored || build.has_rejected_a_row()) { Ok(()) } else { Err(error) };
             }
         };
 
-        let found = maps.read(release)?;
+        let found = maps.read()?;
         let problems = maps.index_problems(&found)?;
-        if !expected.contains(&found) || rejected.was_reached() || release < stored || !problems.is_empty() {
-            let message = format!("release {release} finds {found:?} after {before:?}, and the problems {problems:?}");
-            shared.fail("partial-upgrade", message);
+        let normalized = found.clone().normalized();
+        let is_expected = expected.iter().any(|state| state.clone().normalized() == normalized);
+        if !is_expected || build.has_rejected_a_row() || number < stored {
+            shared
+                .fail("partial-upgrade", format!("release {number} after {stored} finds {found:?}, not {expected:?}"));
+        } else if !problems.is_empty() {
+            shared.fail("partial-upgrade", format!("release {number} after {stored} has wrong indexes: {problems:?}"));
         }
         shared.with(|state| {
             let history = &mut state.own.shop;
-            history.newest = history.newest.max(release);
-            history.previous = if release > stored { stored.max(1) } else { history.previous };
+            history.newest = history.newest.max(number);
+            history.previous = if number > stored { stored.max(1) } else { history.previous };
         });
         self.narrow(shared, vec![found.clone()]);
+
+        for name in &build.release.dropped {
+            shared.expect("a dropped map is gone", maps::drop_map(&self.engine, *name)?, true);
+        }
         self.write(shared, &maps, &found, id)
     }
 
-    fn write(&self, shared: &Shared, maps: &Maps, old: &Contents, id: StepId) -> Result<()> {
-        let new = old.changed(id);
+    fn check_no_scratch(&self, shared: &Shared) {
+        if has_scratch_keyspaces(&self.engine) && !self.engine.is_poisoned() && !may_lack_space(self.engine.env()) {
+            shared.fail("partial-upgrade", "the intermediate results of an upgrade are still there".into());
+        }
+    }
+
+    fn write(&self, shared: &Shared, maps: &Maps<'_>, old: &Contents, id: StepId) -> Result<()> {
+        let new = old.clone().changed(id);
         let mut transaction = self.engine.transaction(TransactionOptions::default());
         maps.write(&mut transaction, old, &new)?;
         shared.with(|state| state.own.shop.allow(std::slice::from_ref(&new)));

@@ -1,172 +1,238 @@
-//! The releases of the shop: what each one declares, and [`Contents`], the model of its upgrade.
-//!
-//! A release's number is the version of its maps. Each one converts every price, and moves, drops and adds rows of the
-//! stock, depending on the old prices.
+//! Generates the shop's history: each [`Release`] changes a few maps of the one before, and keeps all earlier steps.
 
-use crate::SimEnv;
-use crate::check::value::StepId;
-use aidb::{Engine, Index, IndexedMap, Map, MapDef, Plain, Postcard, Result, Transaction};
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use super::model::Rule;
+use crate::base::chooser::Salted;
+use std::collections::BTreeSet;
 
-const ITEMS: u32 = 64;
+const FIRST_MAPS: usize = 3;
+const MAPS_MAX: usize = 5;
+/// The serial number of a map is the lower part of its name. The random upper part decides how the names sort.
+const SERIALS_MAX: u32 = 100_000;
 
+/// One version of one map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Shelf {
-    Front,
-    Back,
-}
-aidb::key_enum!(Shelf { Front = 0, Back = 1 });
-
-type StockKey = (Shelf, Reverse<u8>);
-/// An amount, and padding that can make the value large enough for a blob file.
-type Price = (u32, Vec<u8>);
-
-const BY_AMOUNT: Index<(u8, Price), (u32, u8)> = Index::unique("amount", |(item, price)| Some((price.0, *item)));
-const BY_PADDING: Index<Price, u16> = Index::new("padding", |price| Some(price.1.len() as u16));
-
-fn prices(version: u32) -> MapDef<'static, u8, Price, Postcard> {
-    MapDef::new("prices").version(version)
+pub(super) struct Definition {
+    pub(super) name: u32,
+    pub(super) version: u32,
 }
 
-fn stock(version: u32) -> MapDef<'static, StockKey, u32> {
-    MapDef::new("stock").version(version)
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Step {
+    pub(super) from: Definition,
+    /// Whether it empties `from`, which then has another name than the result.
+    pub(super) moves: bool,
+    pub(super) rule: Rule,
 }
 
-fn next_price((amount, padding): Price) -> Price {
-    (amount.wrapping_mul(3).wrapping_add(1), padding)
+/// All steps that end at one definition, in the order of their starts.
+#[derive(Clone, Debug)]
+pub(super) struct Conversion {
+    pub(super) to: Definition,
+    pub(super) steps: Vec<Step>,
 }
 
-fn next_stock((shelf, Reverse(item)): StockKey, count: u32, price: Option<&Price>) -> Vec<(StockKey, u32)> {
-    let moved = Reverse(((u32::from(item) * 5 + 3) % ITEMS) as u8);
-    let shelves = match count % 7 {
-        _ if shelf == Shelf::Back => &[][..],
-        0 => &[],
-        1 | 2 => &[Shelf::Back, Shelf::Front],
-        _ => &[Shelf::Front],
-    };
-    shelves.iter().map(|shelf| ((*shelf, moved), count.wrapping_add(price.map_or(1, |price| price.0)))).collect()
+impl Conversion {
+    pub(super) fn has_duplicates(&self) -> bool {
+        self.steps.len() > 1 || matches!(self.steps[0].rule, Rule::Halve | Rule::FanOut)
+    }
 }
 
-/// Both maps. They do not exist before release 1.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Contents {
-    pub(super) release: u32,
-    prices: BTreeMap<u8, Price>,
-    stock: BTreeMap<StockKey, u32>,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Indexes {
+    pub(super) has_tags: bool,
+    /// The version of an unverified index, or 0 if there is none.
+    pub(super) padding_version: u32,
 }
 
-impl Contents {
-    pub(super) fn upgraded(&self, release: u32) -> Contents {
-        let mut new = self.clone();
-        while new.release < release {
-            let convert = |(key, count): (StockKey, u32)| next_stock(key, count, self.prices.get(&key.1.0));
-            new = Contents {
-                release: new.release + 1,
-                prices: new.prices.into_iter().map(|(item, price)| (item, next_price(price))).collect(),
-                stock: new.stock.into_iter().flat_map(convert).collect(),
-            };
+#[derive(Clone, Debug)]
+pub(super) struct DeclaredMap {
+    pub(super) definition: Definition,
+    /// Those that lead to it, under any of its names.
+    pub(super) conversions: Vec<Conversion>,
+    pub(super) indexes: Option<Indexes>,
+}
+
+impl DeclaredMap {
+    /// Returns its definition, and all those that it has had or taken the place of.
+    fn lineage(&self) -> impl Iterator<Item = Definition> {
+        let replaced = |conversion: &Conversion| {
+            let steps = conversion.steps.iter().filter(|step| step.moves || step.from.name == conversion.to.name);
+            Vec::from_iter(steps.map(|step| step.from))
+        };
+        self.conversions.iter().flat_map(replaced).chain([self.definition])
+    }
+}
+
+/// Release 0 is the empty database.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Release {
+    pub(super) number: u32,
+    pub(super) maps: Vec<DeclaredMap>,
+    /// Those that are new in this release. Each reads only the results of earlier ones.
+    pub(super) conversions: Vec<Conversion>,
+    /// All names of the maps that it or an earlier release has dropped.
+    pub(super) dropped: BTreeSet<u32>,
+    names_used: u32,
+    /// The definitions that the steps of other maps read or take rows from. Their maps cannot be dropped.
+    needed: Vec<Definition>,
+}
+
+#[derive(Clone, Copy)]
+enum MapChange {
+    Convert,
+    Reindex,
+    Rename,
+    Create,
+    Fill,
+    Split,
+    Merge,
+    Drop,
+}
+
+impl Release {
+    pub(super) fn next(&self, seed: u64) -> Release {
+        let mut generator = Generator {
+            random: Salted::new(crate::roll(seed, "the shop's history", self.number.into())),
+            unchanged: self.maps.clone(),
+            previous: Vec::from_iter(self.maps.iter().map(|map| map.definition)),
+            new: Release { number: self.number + 1, maps: Vec::new(), conversions: Vec::new(), ..self.clone() },
+        };
+        if self.number == 0 {
+            generator.new.maps = (0..FIRST_MAPS).map(|_| generator.new_map()).collect();
         }
-        new
-    }
-
-    /// Returns the contents after the transaction of step `id`.
-    pub(super) fn changed(&self, id: StepId) -> Contents {
-        let mut new = self.clone();
-        for at in 0..[1, 4, 30][id as usize % 3] {
-            let number = id.wrapping_add(at).wrapping_mul(0x9e37_79b9) >> 8;
-            let item = (number % ITEMS) as u8;
-            new.prices.insert(item, (number, vec![item; [0, 3, 70][number as usize % 3]]));
-            new.prices.remove(&(item + 1));
-            new.stock.insert((Shelf::Front, Reverse(item)), number / ITEMS);
-        }
-        new
-    }
-}
-
-/// Makes the stock's step fail at one of its calls.
-pub(super) struct RejectedRow {
-    position: Option<u32>,
-    calls: AtomicU32,
-}
-
-impl RejectedRow {
-    pub(super) fn new(position: Option<u32>) -> Self {
-        RejectedRow { position, calls: AtomicU32::new(0) }
-    }
-
-    fn is_next(&self) -> bool {
-        self.position == Some(self.calls.fetch_add(1, Ordering::Relaxed))
-    }
-
-    pub(super) fn was_reached(&self) -> bool {
-        self.position.is_some_and(|position| position < self.calls.load(Ordering::Relaxed))
-    }
-}
-
-/// Returns the versions of the prices and the stock, or 0 for a missing map.
-pub(super) fn stored_versions(engine: &Engine<SimEnv>) -> Result<[u32; 2]> {
-    Ok([engine.map_version("prices")?.unwrap_or(0), engine.map_version("stock")?.unwrap_or(0)])
-}
-
-pub(super) struct Maps {
-    prices: IndexedMap<u8, Price, Postcard, SimEnv>,
-    stock: Map<StockKey, u32, Plain, SimEnv>,
-}
-
-impl Maps {
-    /// Opens the maps as `release`, which has steps from all earlier ones.
-    pub(super) fn open(engine: &Engine<SimEnv>, stored: u32, release: u32, rejected: &RejectedRow) -> Result<Maps> {
-        let mut new_prices = engine.migrate(prices(release)).with_keyed(BY_AMOUNT);
-        let mut new_stock = engine.migrate(stock(release));
-        for old in 1..release {
-            new_prices = new_prices.from(old, next_price);
-            new_stock = new_stock.convert(stock(old), stock(old + 1), move |key, count, output| {
-                if rejected.is_next() {
-                    return Err("the row is rejected".into());
-                }
-                let price = output.old(prices(stored))?.get(&key.1.0)?;
-                for (key, count) in next_stock(key, count, price.as_ref()) {
-                    output.put(&key, &count)?;
-                }
-                Ok(())
-            });
+        for _ in 0..=generator.random.below(3) {
+            generator.change_a_map();
         }
 
-        // A release that finds the maps up to date has one more index, which it builds beside the other.
-        let new_prices = if stored == release { new_prices.with(BY_PADDING) } else { new_prices.without("padding") };
-        let (prices, stock) = engine.upgrade((new_prices, new_stock))?;
-        Ok(Maps { prices, stock })
+        generator.new.maps.append(&mut generator.unchanged);
+        generator.new
+    }
+}
+
+struct Generator {
+    random: Salted,
+    /// The maps that no change has involved so far.
+    unchanged: Vec<DeclaredMap>,
+    previous: Vec<Definition>,
+    new: Release,
+}
+
+impl Generator {
+    fn change_a_map(&mut self) {
+        let count = self.unchanged.len() + self.new.maps.len();
+        let (grows, shrinks) = (u64::from(count < MAPS_MAX), u64::from(count > 2));
+        let Some(map) = self.take_map() else { return };
+        let is_needed = map.lineage().any(|definition| self.new.needed.contains(&definition));
+        let change = self.random.choose(&[
+            (MapChange::Convert, 6),
+            (MapChange::Reindex, 2),
+            (MapChange::Rename, 2),
+            (MapChange::Create, grows),
+            (MapChange::Fill, 2 * grows),
+            (MapChange::Split, 2 * grows),
+            (MapChange::Merge, 3 * shrinks),
+            (MapChange::Drop, 3 * shrinks * u64::from(!is_needed)),
+        ]);
+
+        match change {
+            MapChange::Convert | MapChange::Rename => {
+                let rule = self.rule();
+                self.convert(vec![(map, rule)], matches!(change, MapChange::Rename));
+            }
+            MapChange::Reindex => {
+                let indexes = self.indexes();
+                self.new.maps.push(DeclaredMap { indexes, ..map });
+            }
+            MapChange::Create => {
+                let created = self.new_map();
+                self.new.maps.extend([map, created]);
+            }
+            MapChange::Fill => {
+                let step = Step { from: map.definition, moves: false, rule: self.rule() };
+                self.new.maps.push(map);
+                self.branch(step);
+            }
+            MapChange::Split => {
+                let (from, moves) = (map.definition, self.random.one_in(2));
+                self.convert(vec![(map, Rule::Select { is_odd: false })], moves);
+                self.branch(Step { from, moves, rule: Rule::Select { is_odd: true } });
+            }
+            MapChange::Merge => {
+                let maps = Vec::from_iter([map].into_iter().chain(self.take_map()));
+                let sources = maps.into_iter().map(|map| (map, self.rule())).collect();
+                let renames = self.random.one_in(2);
+                self.convert(sources, renames);
+            }
+            MapChange::Drop => {
+                self.new.dropped.extend(map.lineage().map(|definition| definition.name));
+                self.previous.retain(|definition| *definition != map.definition);
+            }
+        }
     }
 
-    pub(super) fn read(&self, release: u32) -> Result<Contents> {
-        let prices = self.prices.iter().collect::<Result<_>>()?;
-        let stock = self.stock.iter().collect::<Result<Vec<_>>>()?;
-        assert!(stock.is_sorted(), "wrong order: {stock:?}");
-        Ok(Contents { release, prices, stock: stock.into_iter().collect() })
+    fn take_map(&mut self) -> Option<DeclaredMap> {
+        let count = self.unchanged.len() as u64;
+        (count > 0).then(|| self.unchanged.swap_remove(self.random.below(count) as usize))
     }
 
-    pub(super) fn index_problems(&self, contents: &Contents) -> Result<Vec<String>> {
-        let mut problems = Vec::from_iter(self.prices.check_indexes()?.problems.iter().map(ToString::to_string));
-        let indexed = self.prices.by_keyed(BY_AMOUNT).iter().collect::<Result<Vec<_>>>()?;
-        if indexed.len() != contents.prices.len() || !indexed.is_sorted_by_key(|(_, price)| price.0) {
-            problems.push(format!("the index returns {indexed:?}"));
-        }
-        Ok(problems)
+    fn new_map(&mut self) -> DeclaredMap {
+        self.new.names_used += 1;
+        let definition =
+            Definition { name: self.random.below(10) as u32 * SERIALS_MAX + self.new.names_used, version: 1 };
+        DeclaredMap { definition, conversions: Vec::new(), indexes: self.indexes() }
     }
 
-    /// Makes the changes from `old` to `new`.
-    pub(super) fn write(&self, transaction: &mut Transaction<SimEnv>, old: &Contents, new: &Contents) -> Result<()> {
-        for item in old.prices.keys().filter(|item| !new.prices.contains_key(item)) {
-            transaction.map(&self.prices).delete(item)?;
+    fn indexes(&mut self) -> Option<Indexes> {
+        let indexes = Indexes { has_tags: !self.random.one_in(4), padding_version: self.random.below(3) as u32 };
+        (!self.random.one_in(3)).then_some(indexes)
+    }
+
+    /// Replaces the `sources` with one map, which is the next version of the first unless it `renames` that.
+    fn convert(&mut self, sources: Vec<(DeclaredMap, Rule)>, renames: bool) {
+        let mut target = self.new_map();
+        if !renames {
+            let first = &sources[0].0;
+            target.definition = Definition { version: first.definition.version + 1, ..first.definition };
+            target.indexes = first.indexes;
         }
-        for (item, price) in new.prices.iter().filter(|(item, price)| old.prices.get(item) != Some(price)) {
-            transaction.map(&self.prices).put(item, price)?;
+
+        let mut steps = Vec::new();
+        for (source, rule) in sources {
+            let from = source.definition;
+            steps.push(Step { from, moves: from.name != target.definition.name, rule });
+            target.conversions.extend(source.conversions);
         }
-        for (key, count) in new.stock.iter().filter(|(key, count)| old.stock.get(key) != Some(count)) {
-            transaction.map(&self.stock).put(key, count)?;
+        steps.sort_by_key(|step| step.from);
+        self.add(target, steps);
+    }
+
+    /// Adds a map that gets rows from one that another map continues.
+    fn branch(&mut self, step: Step) {
+        self.new.needed.push(step.from);
+        let target = self.new_map();
+        self.add(target, vec![step]);
+    }
+
+    fn add(&mut self, mut target: DeclaredMap, steps: Vec<Step>) {
+        let conversion = Conversion { to: target.definition, steps };
+        self.new.conversions.push(conversion.clone());
+        target.conversions.push(conversion);
+        self.new.maps.push(target);
+    }
+
+    fn rule(&mut self) -> Rule {
+        if self.random.one_in(3) {
+            return Rule::Read(self.definition_to_read());
         }
-        Ok(())
+        self.random.pick(&[Rule::Reprice, Rule::Randomize, Rule::Randomize, Rule::Permute, Rule::Halve, Rule::FanOut])
+    }
+
+    /// Picks the result of an earlier conversion in this release, or a map as the previous release has left it.
+    fn definition_to_read(&mut self) -> Definition {
+        let results = Vec::from_iter(self.new.conversions.iter().map(|conversion| conversion.to));
+        let reads_result = !results.is_empty() && !self.random.one_in(3);
+        let definition = self.random.pick(if reads_result { &results } else { &self.previous });
+        self.new.needed.push(definition);
+        definition
     }
 }
