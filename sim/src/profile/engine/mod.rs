@@ -14,7 +14,7 @@
 //! | `process.rs`, `opened.rs` | the process under test, and its keyspaces |
 //! | `space.rs`, `raw.rs`, `typed/`, `poller.rs` | the same calls on raw keys and typed maps, blocking or async |
 //! | `client.rs` | one client, which dispatches to the files below |
-//! | `write.rs`, `edits.rs`, `attempt.rs`, `counter.rs` | writes and transactions |
+//! | `write.rs`, `edits.rs`, `ingest_order.rs`, `attempt.rs`, `counter.rs` | writes and transactions |
 //! | `upgrades/` | an application with a generated history of releases |
 //! | `read.rs`, `walk.rs`, `handles.rs`, `watcher.rs` | reads, the handles that they use, and watches |
 //! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
@@ -36,6 +36,7 @@ mod exemptions;
 mod generate;
 mod handles;
 mod idle;
+mod ingest_order;
 mod maintain;
 mod mistakes;
 mod moved;

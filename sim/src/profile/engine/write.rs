@@ -14,12 +14,13 @@ use super::op::{Act, Change, Close, Level, Manner, Misuse, WriteWay};
 use super::opened::Part;
 use super::raw::on_keyspace;
 use super::space::{Bytes, Source};
-use super::typed;
 use super::workload::Layout;
+use super::{ingest_order, typed};
+use crate::base::chooser::Salted;
 use crate::check::history::{Ending, Promise};
 use crate::check::value::{KeyId, Stamp, VALUE_BYTES_MIN, encode};
 use crate::check::watches::{Effect, Events};
-use crate::host::block_on;
+use crate::host::{block_on, world};
 use crate::runtime::env::is_damaged;
 use crate::{Fault, FaultEvent, SimEnv};
 use aidb::env::Env;
@@ -343,14 +344,15 @@ impl Caller<'_> {
         self.shared.committed(|| format!("ingest in step {}", self.id), index, ingested);
     }
 
-    /// Adds a wrong value for every other key in ascending order, and then all the right ones in another order.
+    /// Adds the keys in a random order. Some come several times, of which only the last has the right value.
     fn ingest_unsorted(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo> {
-        let mut shuffled = keys.to_vec();
-        shuffled.sort_by_key(|key| crate::roll(self.id.into(), "ingest order", (*key).into()));
-        let superseded = keys.iter().step_by(2).map(|key| (*key, b"superseded".to_vec()));
+        let mut random = self.ingest_random();
+        let order = ingest_order::unsorted(keys, &mut random);
 
         let mut batch = self.opened.engine.ingest_batch();
-        for (key, value) in superseded.chain(shuffled.into_iter().map(|key| (key, encode(key, stamp)))) {
+        for (at, &key) in order.iter().enumerate() {
+            let is_superseded = order[at + 1..].contains(&key);
+            let value = if is_superseded { vec![0xff; random.pick(&[1, 10, 600])] } else { encode(key, stamp) };
             for part in self.opened.spaces.all().iter().filter(|part| part.keys.contains(&key)) {
                 match part.space.keyspace() {
                     Some(keyspace) => batch.put_in(keyspace, self.keys().bytes(key), &value)?,
@@ -359,6 +361,10 @@ impl Caller<'_> {
             }
         }
         batch.commit()
+    }
+
+    fn ingest_random(&self) -> Salted {
+        Salted::new(crate::roll(world().seed(), "ingest order", self.id.into()))
     }
 
     /// Makes a call that writes `key` but is invalid as a whole. The model rejects any read that shows the value.
@@ -379,7 +385,11 @@ impl Caller<'_> {
                 txn.put("large", [0; 1000])
             }
             Misuse::UnsortedIngest => match space.unindexed() {
-                Some(space) => space.ingest(&[key, key], stamp).map(drop),
+                Some(space) => {
+                    let keys =
+                        ingest_order::almost_ascending(self.part_of(key).keys.start..=key, &mut self.ingest_random());
+                    space.ingest(&keys, stamp).map(drop)
+                }
                 None => return Ok(()),
             },
         };
