@@ -274,6 +274,27 @@ fn a_server_whose_files_were_deleted_does_not_start_empty() {
 }
 
 #[test]
+fn leftovers_of_the_disk_engine_do_not_count_as_a_database() {
+    for removed in [&["CURRENT", "MANIFEST", "wal"][..], &["CURRENT", "wal"]] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = Process::start(dir.path(), &[]);
+        server.connect().ask("SET key 1", "+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+
+        for entry in std::fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("an entry")) {
+            if removed.iter().any(|name| entry.file_name().to_string_lossy().starts_with(name)) {
+                std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path())).expect("removed");
+            }
+        }
+        let text = refusal(&mut command(dir.path(), &[]));
+        assert!(text.contains("has lost the database") && text.contains("--confirm storage"), "{text}");
+        for flags in [&["--confirm", "storage"][..], &[]] {
+            Process::start(dir.path(), flags).connect().ask("DBSIZE", ":0\r\n");
+        }
+    }
+}
+
+#[test]
 fn a_log_that_a_downgrade_would_ignore_needs_its_setting() {
     let dir = tempfile::tempdir().expect("a directory");
     assert!(refusal_in_memory(dir.path(), &["--compatible-with", "0.5.0"]).contains("appendonly yes"));

@@ -3,13 +3,14 @@
 //! One forgotten flag or an edited settings file can change the engine, the directory or the use of the append-only
 //! file. If the record does not say which files are the latest and the choice matters, the operator has to say.
 
-use aidb_command::internal::{DatasetRecord, Storage, has_server_data};
+use std::io::ErrorKind;
+
+use aidb_command::internal::{DatasetRecord, Storage, check_repair_finished, has_server_data};
 
 use super::may_downgrade;
-use crate::env::Env;
+use crate::env::{Disk, Env};
 use crate::lsm::Engine;
 use crate::repository::INCOMPLETE;
-use crate::repository::restore::has_engine;
 use crate::server::config::security::Confirmation;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
@@ -70,6 +71,19 @@ pub(crate) fn has_keys(config: &Config) -> bool {
     has_server_data(&engine)
 }
 
+/// Returns whether opening the disk engine would create a database. Other files, such as the space reserve, do not
+/// prevent that, but tables and an unfinished restore or repair do, with an error of their own.
+fn lacks_engine(config: &Config) -> bool {
+    let lacks_tables = || match HostEnv.disk().list(&config.data_dir) {
+        Ok(entries) => !entries.iter().any(|entry| entry.name.to_string_lossy().ends_with(".sst")),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    };
+    !config.has_file("CURRENT")
+        && !config.has_file(INCOMPLETE)
+        && lacks_tables()
+        && check_repair_finished(&HostEnv, &config.data_dir).is_ok()
+}
+
 fn has_memory_files(config: &Config) -> bool {
     Config { engine: EngineKind::Memory, ..config.clone() }.has_data()
 }
@@ -83,7 +97,7 @@ fn for_node(config: &Config, main: Storage) -> Option<String> {
 
 fn for_disk_engine(config: &Config, main: Storage) -> Option<String> {
     // The engine itself explains what to do about a database that has lost `CURRENT`.
-    let is_broken = || !config.has_file("CURRENT") && has_engine(HostEnv.disk(), &config.data_dir).unwrap_or(false);
+    let is_broken = || !config.has_file("CURRENT") && !lacks_engine(config);
     let is_hidden = match main {
         Storage::Engine | Storage::Cluster => false,
         Storage::Unknown => has_memory_files(config) && !has_keys(config) && !is_broken(),
@@ -111,9 +125,8 @@ fn lost_files(config: &Config, own: &DatasetRecord) -> Option<String> {
     }
 
     let lacks_dump = || own.dump.is_some_and(|known| known != 0) && !config.has_file(&config.dbfilename);
-    let lacks_engine = || !config.has_file(INCOMPLETE) && !has_engine(HostEnv.disk(), &config.data_dir).unwrap_or(true);
     let lost = match (config.engine, own.storage) {
-        (EngineKind::Aidb, Storage::Engine) if lacks_engine() => "database",
+        (EngineKind::Aidb, Storage::Engine) if lacks_engine(config) => "database",
         (EngineKind::Memory, Storage::Aof) if !config.has_aof() => "append-only file",
         (EngineKind::Memory, Storage::Rdb) if lacks_dump() => "RDB file",
         (EngineKind::Memory, Storage::Both) if lacks_dump() && !(config.logs_writes() && config.has_aof()) => {
