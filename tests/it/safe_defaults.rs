@@ -245,6 +245,31 @@ fn an_abandoned_log_is_not_served() {
 }
 
 #[test]
+fn a_snapshot_straight_after_turning_the_log_off_is_the_latest() {
+    const OFF: &str = "CONFIG SET appendonly no";
+    let cases = [
+        (&[OFF, "SET key 2", "SAVE"][..], "KILL"),
+        (&["BGREWRITEAOF", OFF, "SET key 2", "SAVE"], "KILL"),
+        (&[OFF, "CONFIG SET appendonly yes", OFF, "SET key 2", "SAVE"], "KILL"),
+        (&["SET key 2", "SAVE", OFF], "TERM"),
+    ];
+    for (requests, signal) in cases.repeat(3) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = Process::start(dir.path(), &["--engine", "memory", "--appendonly", "yes", "--save", "3600 1"]);
+        let mut client = server.connect();
+        client.ask("SET key 1", "+OK\r\n");
+        for line in requests {
+            assert!(client.line_after(line).starts_with('+'), "{line}");
+        }
+        server.signal(signal);
+        server.wait();
+
+        let server = Process::start(dir.path(), &["--engine", "memory", "--appendonly", "no"]);
+        server.connect().ask("GET key", "$1\r\n2\r\n");
+    }
+}
+
+#[test]
 fn a_server_whose_files_were_deleted_does_not_start_empty() {
     for (flags, later_flags, lost) in [
         ("--engine=memory=--save=60 1", "", "RDB file"),

@@ -23,7 +23,7 @@ use super::dataset::Dataset;
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
-use crate::env::{Disk, Env, Mono};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono};
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
@@ -58,6 +58,8 @@ struct Work {
     /// started.
     busy: bool,
     writing_since: Option<Mono>,
+    /// Set from when `appendonly` is turned off until the pending jobs are done.
+    is_closing: bool,
     /// When the last attempt failed; `None` after a success.
     failed_at: Option<Mono>,
     /// Size of the log after it was loaded or rewritten, in bytes.
@@ -87,6 +89,7 @@ pub(crate) struct AppendOnlyLog {
     dataset: Arc<Dataset>,
     databases: Arc<Databases<HostEnv>>,
     work: Mutex<Work>,
+    closed: Condvar<HostEnv>,
 }
 
 /// A job for the background thread.
@@ -128,7 +131,8 @@ impl AppendOnlyLog {
             file_name: config.value(setting::APPENDFILENAME),
         };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        Arc::new(AppendOnlyLog { env, paths, dataset, databases, work: Mutex::new(work) })
+        let closed = Condvar::<HostEnv>::default();
+        Arc::new(AppendOnlyLog { env, paths, dataset, databases, work: Mutex::new(work), closed })
     }
 
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
@@ -201,9 +205,25 @@ impl AppendOnlyLog {
         self.update_work(|work| {
             if work.settings.enabled != settings.enabled {
                 work.failed_at = None;
+                work.is_closing = !settings.enabled;
             }
             work.settings = settings;
         });
+    }
+
+    /// Waits until a log that was turned off is closed, which may have to follow a rewrite. The caller must hold no
+    /// lock of the databases.
+    pub(super) fn await_close(&self) {
+        let mut work = self.work.lock();
+        while work.is_closing && work.busy {
+            self.closed.wait(&mut work);
+        }
+    }
+
+    /// Returns whether the server keeps a log, unlike one that `BGREWRITEAOF` only exports.
+    pub(super) fn is_logging(&self) -> bool {
+        let work = self.work.lock();
+        (work.settings.enabled || work.is_closing) && self.databases.command_log().is_some()
     }
 
     /// Starts a rewrite in the background. Returns false if one is running or requested.
@@ -295,10 +315,13 @@ impl AppendOnlyLog {
     fn update_work(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
         let mut work = self.work.lock();
         change(&mut work);
-        let Some(job) = self.next_job(&work) else { return };
         if work.busy {
             return;
         }
+        let Some(job) = self.next_job(&work) else {
+            work.is_closing = false;
+            return;
+        };
         work.busy = true;
         work.writing_since = (job != Job::Close).then(|| self.env.now());
         let appending = self.clone();
@@ -318,6 +341,8 @@ impl AppendOnlyLog {
                 let Some(job) = self.next_job(&work) else {
                     work.busy = false;
                     work.writing_since = None;
+                    work.is_closing = false;
+                    self.closed.notify_all();
                     return;
                 };
                 work.rewrite_requested = false;

@@ -152,6 +152,8 @@ impl Saves {
         let env = &HostEnv;
         let mut has_log = None;
         let written = (|| {
+            // Closing the log records that no file is current, so the snapshot has to come after it.
+            self.backend.appending().await_close();
             let (changes, View { mut snapshots, mut remote }) = view()?;
             for snapshot in &mut snapshots {
                 self.backend.databases().guard_export(snapshot);
@@ -160,7 +162,7 @@ impl Saves {
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
             if self.backend.engine().is_none() {
-                let has_log = *has_log.insert(self.backend.databases().command_log().is_some());
+                let has_log = *has_log.insert(self.backend.appending().is_logging());
                 self.backend.dataset.note_saving(has_log)?;
             }
             let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
@@ -467,8 +469,10 @@ impl Saves {
             return;
         }
 
+        self.backend.appending().await_close();
+        let is_current = self.unsaved_changes() == 0 && self.progress().saves > 0 && !self.backend.dataset.needs_save();
         // A failure is logged, and the previous file is still intact.
-        let is_saved = self.unsaved_changes() == 0 && self.progress().saves > 0 || self.save_last().is_ok();
+        let is_saved = is_current || self.save_last().is_ok();
         let has_current_log = self.backend.databases().command_log().is_some_and(|log| log.sync().is_ok());
         if is_saved
             && has_current_log

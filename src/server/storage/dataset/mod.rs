@@ -282,6 +282,11 @@ impl Dataset {
         });
     }
 
+    /// Returns whether the append-only file was turned off, and no RDB file has been saved since.
+    pub(crate) fn needs_save(&self) -> bool {
+        self.state.lock().record.storage == Storage::Neither
+    }
+
     /// Records that the append-only file is complete, and gets all further writes.
     pub(crate) fn note_logging(&self) {
         self.update(|record| record.storage = Storage::Aof);
