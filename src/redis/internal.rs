@@ -31,7 +31,7 @@ pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
-pub use crate::persistence::append_only::load::TailPolicy;
+pub use crate::persistence::append_only::load::{LogEnd, TailPolicy};
 pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, objection_to_other_logs};
 pub use crate::persistence::append_only::snapshots::{is_superseded, snapshots_in};
 pub use crate::repository::dataset::{
@@ -144,8 +144,9 @@ pub fn load_log<E: Env>(
     databases: &Databases<E>,
     paths: &LogPaths,
     policy: TailPolicy,
+    check: &dyn Fn(LogEnd) -> Result<()>,
 ) -> Result<Option<command::append_only::LoadedLog>> {
-    command::append_only::load_with(env, databases, paths, policy)
+    command::append_only::load_with(env, databases, paths, policy, check)
 }
 
 pub fn replay_log(env: &impl Env, paths: &LogPaths, policy: TailPolicy, replay: &mut dyn Replay) -> Result<Loaded> {

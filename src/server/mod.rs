@@ -413,8 +413,8 @@ impl Server {
         });
         modules.refuse_omissions(false);
 
-        let has_log = self.backend.databases().command_log().is_some();
-        self.backend.dataset.begin(&config, has_log, self.users.default_user().is_protected());
+        let log_end = self.backend.databases().command_log().map(|log| log.end());
+        self.backend.dataset.begin(&config, log_end, self.users.default_user().is_protected());
         if self.cluster.is_none() {
             self.users.passwords.lock().write(&config);
         }

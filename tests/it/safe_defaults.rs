@@ -319,6 +319,71 @@ fn leftovers_of_the_disk_engine_do_not_count_as_a_database() {
     }
 }
 
+/// Runs a memory-engine server until it has rewritten its log and logged one more write, and then sends it `signal`.
+fn rewrite_log(dir: &Path, signal: &str) {
+    let server = Process::start(dir, &["--engine", "memory", "--aof-use-rdb-preamble", "no"]);
+    let mut client = server.connect();
+    client.ask("SET early 1", "+OK\r\n");
+    assert!(client.line_after("BGREWRITEAOF").starts_with('+'));
+    await_info(&server, "persistence", "aof_rewrite_in_progress:0");
+    client.ask("SET late 1", "+OK\r\n");
+    server.signal(signal);
+    server.wait();
+}
+
+#[test]
+fn a_log_that_has_shrunk_since_a_clean_stop_is_refused() {
+    type Change = fn(&[u8]) -> Vec<u8>;
+    let changes: [(&str, Change); 5] = [
+        (".incr.aof", |_| Vec::new()),
+        (".incr.aof", |bytes| bytes[..bytes.len() - 3].to_vec()),
+        (".incr.aof", |bytes| vec![0; bytes.len()]),
+        (".base.aof", |_| Vec::new()),
+        (".manifest", |bytes| bytes.split_inclusive(|byte| *byte == b'\n').next().expect("a line").to_vec()),
+    ];
+    for (suffix, change) in changes {
+        let dir = tempfile::tempdir().expect("a directory");
+        rewrite_log(dir.path(), "TERM");
+        // A later crash does not erase the knowledge.
+        run_in_memory(dir.path(), &[], &[]);
+
+        let log = dir.path().join("appendonlydir");
+        let mut paths = std::fs::read_dir(&log).expect("listed").map(|entry| entry.expect("an entry").path());
+        let path = paths.find(|path| path.to_string_lossy().ends_with(suffix)).expect(suffix);
+        std::fs::write(&path, change(&std::fs::read(&path).expect("read"))).expect("written");
+
+        let before = image(&log);
+        let text = refusal_in_memory(dir.path(), &[]);
+        assert!(text.contains("at the last clean stop") && text.contains("--confirm storage"), "{text}");
+        assert_eq!(image(&log), before);
+        run_in_memory(dir.path(), &["--confirm", "storage"], &[]);
+        run_in_memory(dir.path(), &[], &[]);
+    }
+}
+
+#[test]
+fn a_rewritten_or_new_log_may_be_shorter() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let stop_with_long_log = || {
+        let server = Process::start(dir.path(), &["--engine", "memory"]);
+        server.connect().ask(&format!("SET early {}", "x".repeat(5000)), "+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+    };
+
+    // The record stays as it is, as it would under release 0.5.0.
+    stop_with_long_log();
+    rewrite_log(dir.path(), "KILL");
+    stop_with_long_log();
+
+    let server = Process::start(dir.path(), &["--engine", "memory"]);
+    server.connect().ask("SET early 1\r\nCONFIG SET appendonly no\r\nSAVE", "+OK\r\n+OK\r\n+OK\r\n");
+    server.kill();
+    std::fs::remove_dir_all(dir.path().join("appendonlydir")).expect("removed");
+    for _ in 0..2 {
+        Process::start(dir.path(), &["--engine", "memory"]).connect().ask("EXISTS early late", ":2\r\n");
+    }
+}
+
 #[test]
 fn a_log_that_a_downgrade_would_ignore_needs_its_setting() {
     let dir = tempfile::tempdir().expect("a directory");

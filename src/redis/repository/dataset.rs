@@ -14,6 +14,7 @@
 //! aof appendonlydir/a.aof    the name of its append-only file, with escapes
 //! dump 5d00c0ffee            the fingerprint of its RDB file, or 0 if there is none
 //! saving yes                 only while the server replaces that file
+//! log 3 1f40                 the first increment and the size of its append-only file at the last clean stop
 //! crc 1c291ca3               the CRC-32 of the lines above
 //! ```
 //!
@@ -21,6 +22,7 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Env, read_file, write_file_atomic};
+use crate::persistence::append_only::load::LogEnd;
 use crate::replication::ReplicationId;
 use std::fmt;
 use std::io::ErrorKind;
@@ -97,6 +99,8 @@ pub struct DatasetRecord {
     pub dump: Option<u64>,
     /// Whether the server itself may have replaced the RDB file since it took the fingerprint.
     pub is_saving: bool,
+    /// How far that server's append-only file reached at its last clean stop. Later writes and rewrites keep it valid.
+    pub log_end: Option<LogEnd>,
 }
 
 impl DatasetRecord {
@@ -111,6 +115,7 @@ impl DatasetRecord {
             server: None,
             dump: None,
             is_saving: false,
+            log_end: None,
         }
     }
 
@@ -155,6 +160,9 @@ impl DatasetRecord {
         if self.is_saving {
             fields += "saving yes\n";
         }
+        if let Some(LogEnd { first_increment, bytes }) = self.log_end {
+            fields += &format!("log {first_increment:x} {bytes:x}\n");
+        }
         format!("{fields}crc {:08x}\n", crc32fast::hash(fields.as_bytes())).into_bytes()
     }
 
@@ -169,6 +177,10 @@ impl DatasetRecord {
             let port = hex(field("port")?)?.try_into().ok()?;
             Some(MemoryServer { port, rdb: field("rdb")?.to_owned(), aof: field("aof")?.to_owned() })
         };
+        let log_end = || {
+            let (first_increment, bytes) = field("log")?.split_once(' ')?;
+            Some(LogEnd { first_increment: hex(first_increment)?, bytes: hex(bytes)? })
+        };
         Some(DatasetRecord {
             id: hex(field("id")?)?,
             is_restored: field("origin")? == "restored",
@@ -178,6 +190,7 @@ impl DatasetRecord {
             server: server(),
             dump: field("dump").and_then(hex),
             is_saving: field("saving").is_some(),
+            log_end: log_end(),
         })
     }
 }
@@ -270,6 +283,7 @@ mod tests {
                 server,
                 dump: Some(9),
                 is_saving: storage == Rdb,
+                log_end: (storage == Aof).then_some(LogEnd { first_increment: 3, bytes: 8000 }),
                 ..DatasetRecord::new(1)
             };
             let bytes = record.encode();

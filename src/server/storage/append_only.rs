@@ -17,7 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_command::internal::{TailPolicy, load_log};
+use aidb_command::internal::{LogEnd, TailPolicy, load_log};
 
 use super::dataset::Dataset;
 use crate::base::{Error, ErrorKind, Result};
@@ -145,7 +145,7 @@ impl AppendOnlyLog {
         }
         let allow_torn = config.value(setting::AOF_LOAD_TRUNCATED);
         let corrupt_bytes_limit = Some(config.value(setting::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE));
-        self.load(TailPolicy { allow_torn, corrupt_bytes_limit }).map_err(ServerError::from)
+        self.load(config, TailPolicy { allow_torn, corrupt_bytes_limit }).map_err(ServerError::from)
     }
 
     /// Creates the log if `appendonly` is on and none exists, seeding it with any data loaded from a snapshot.
@@ -172,10 +172,11 @@ impl AppendOnlyLog {
         }
     }
 
-    fn load(&self, policy: TailPolicy) -> Result<()> {
+    fn load(&self, config: &Config, policy: TailPolicy) -> Result<()> {
         self.check_names()?;
         let AppendOnlyLog { env, paths, databases, .. } = self;
-        let Some(LoadedLog { files, needs_rewrite }) = load_log(env, databases, paths, policy)? else {
+        let check = |end| self.dataset.check_log(config, end);
+        let Some(LoadedLog { files, needs_rewrite }) = load_log(env, databases, paths, policy, &check)? else {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {
@@ -224,6 +225,14 @@ impl AppendOnlyLog {
     pub(super) fn is_logging(&self) -> bool {
         let work = self.work.lock();
         (work.settings.enabled || work.is_closing) && self.databases.command_log().is_some()
+    }
+
+    /// Returns how far the log reaches, unless a job is running, which may be creating or closing it.
+    pub(super) fn settled_end(&self) -> Option<LogEnd> {
+        let work = self.work.lock();
+        let log = self.databases.command_log().filter(|_| !work.busy);
+        drop(work);
+        log.map(|log| log.end())
     }
 
     /// Starts a rewrite in the background. Returns false if one is running or requested.

@@ -649,7 +649,12 @@ impl Backend {
 
     /// Syncs and closes the data. No command may be executed afterwards.
     pub(crate) fn close(&self) -> Result<()> {
+        // Measure first, so that the sync covers it.
+        let log_end = self.appending.settled_end();
         self.sync()?;
+        if let Some(end) = log_end {
+            self.dataset.note_log_end(end);
+        }
         let Some(engine) = self.engine.as_ref().map(|store| store.engine()) else { return Ok(()) };
 
         // Opening replays the WAL into memory, and the next process may have less of it than this one.

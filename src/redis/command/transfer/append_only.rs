@@ -8,7 +8,7 @@ use crate::base::Result;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::{Databases, Replayer};
 use crate::env::Env;
-use crate::persistence::append_only::load::TailPolicy;
+use crate::persistence::append_only::load::{LogEnd, TailPolicy};
 use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use std::path::Path;
 use std::sync::Arc;
@@ -39,15 +39,17 @@ pub fn load<E: Env>(
     paths: &LogPaths,
     allow_truncated: bool,
 ) -> Result<Option<LoadedLog>> {
-    load_with(env, databases, paths, TailPolicy { allow_torn: allow_truncated, corrupt_bytes_limit: None })
+    let policy = TailPolicy { allow_torn: allow_truncated, corrupt_bytes_limit: None };
+    load_with(env, databases, paths, policy, &|_| Ok(()))
 }
 
-/// Like [`load`], but `policy` decides what may be discarded.
+/// Like [`load`], but `policy` decides what may be discarded, and `check` may reject the rest before any file changes.
 pub(crate) fn load_with<E: Env>(
     env: &E,
     databases: &Databases<E>,
     paths: &LogPaths,
     policy: TailPolicy,
+    check: &dyn Fn(LogEnd) -> Result<()>,
 ) -> Result<Option<LoadedLog>> {
     let files = Files::find(env, paths)?;
     if files.is_empty() {
@@ -56,6 +58,7 @@ pub(crate) fn load_with<E: Env>(
 
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
     let loaded = files.load_with(env, paths, policy, &mut replayer)?;
+    check(files.end(&loaded))?;
     let annotated = replayer.into_position();
     let needs_rewrite = annotated.is_replaced();
     if let Some((history, position)) = annotated.finish() {

@@ -93,6 +93,21 @@ pub struct Loaded {
     pub torn: Option<(PathBuf, u64)>,
 }
 
+/// How far a log reaches. Appends and rewrites only increase this, whichever server makes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    /// The number of the first increment, which every rewrite raises, or 0 if there is none.
+    pub first_increment: u64,
+    /// Total size of all files in bytes.
+    pub bytes: u64,
+}
+
+impl LogEnd {
+    pub(super) fn of(manifest: &Manifest, bytes: u64) -> LogEnd {
+        LogEnd { first_increment: manifest.increments.first().map_or(0, |part| part.number), bytes }
+    }
+}
+
 /// What a load may discard at the end of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct TailPolicy {
@@ -178,6 +193,11 @@ impl Files {
     /// Returns whether there is no log yet.
     pub fn is_empty(&self) -> bool {
         self.manifest.parts().next().is_none()
+    }
+
+    /// Returns how far the `loaded` part of these files reaches.
+    pub(crate) fn end(&self, loaded: &Loaded) -> LogEnd {
+        LogEnd::of(&self.manifest, loaded.bytes)
     }
 
     /// Returns the data file paths in load order.

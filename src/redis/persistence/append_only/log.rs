@@ -29,7 +29,7 @@
 
 use super::append::AppendFile;
 use super::format::{put_checksum, put_command, put_date};
-use super::load::{Files, Loaded, LogPaths, len};
+use super::load::{Files, Loaded, LogEnd, LogPaths, len};
 use super::manifest::{Manifest, Part};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
@@ -421,6 +421,15 @@ impl<E: Env> CommandLog<E> {
     pub fn bytes(&self) -> u64 {
         let current_bytes = self.writer.lock().file.bytes();
         self.earlier_bytes.load(Ordering::Relaxed) + current_bytes
+    }
+
+    /// Returns how far the log reaches, including what is not synced yet. Meaningless until a new log has its base.
+    #[doc(hidden)]
+    pub fn end(&self) -> LogEnd {
+        // Both locks keep a rewrite from changing one of the terms.
+        let manifest = self.manifest.lock();
+        let writer = self.writer.lock();
+        LogEnd::of(&manifest, self.earlier_bytes.load(Ordering::Relaxed) + writer.file.bytes())
     }
 
     /// Creates the next increment, for [`switch`](Self::switch).

@@ -3,6 +3,7 @@
 //! | the record says | the server refuses | unless the operator confirms it with |
 //! |---|---|---|
 //! | where the latest writes are | to start with [other files](contradictions) | `--confirm storage` |
+//! | how far the append-only file reached at a clean stop | to load less of it | `--confirm storage` |
 //! | that the data has a password | to start without one | `--confirm no-password` |
 //! | where the data comes from | a full resync that may lack some of it | `REPLICAOF` |
 //!
@@ -23,7 +24,7 @@ mod neighbors;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
+use aidb_command::internal::{DATASET_FILE, DatasetRecord, LogEnd, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
 
 use crate::base::Error;
 use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
@@ -204,13 +205,33 @@ impl Dataset {
         ))
     }
 
+    /// Checks that an append-only file which loads up to `end` has all that it had at the last clean stop.
+    ///
+    /// # Errors
+    /// Fails if it has less. The message gives the remedy.
+    pub(crate) fn check_log(&self, config: &Config, end: LogEnd) -> Result<(), Error> {
+        let known = self.state.lock().record.log_end;
+        let Some(known) = known.filter(|known| end < *known && !config.confirms(Confirmation::Storage)) else {
+            return Ok(());
+        };
+        let problem = match end.first_increment == known.first_increment {
+            true => format!("has only {} of the {} bytes that it had", end.bytes, known.bytes),
+            false => "lacks the files that it had".to_owned(),
+        };
+        let what = format_args!(
+            "the append-only file {problem} at the last clean stop: put it back, or restore a backup; if you have \
+             truncated or replaced it on purpose, pass `--confirm storage` once"
+        );
+        Err(Error::persistence(&config.data_dir.join(config.value(setting::APPENDDIRNAME)), 0, what))
+    }
+
     /// Records the outcome of the start, once the data is loaded and before any client writes.
-    pub(crate) fn begin(&self, config: &Config, has_log: bool, is_protected: bool) {
+    pub(crate) fn begin(&self, config: &Config, log_end: Option<LogEnd>, is_protected: bool) {
         let is_confirmed = config.confirms(Confirmation::Storage);
         let storage = match config.engine {
             _ if self.is_node => (self.main_storage != Storage::Unknown).then_some(Storage::Cluster),
             EngineKind::Aidb => Some(Storage::Engine),
-            EngineKind::Memory if has_log => Some(Storage::Aof),
+            EngineKind::Memory if log_end.is_some() => Some(Storage::Aof),
             EngineKind::Memory => (is_confirmed || !config.save_points().is_empty()).then_some(Storage::Rdb),
         };
         let dump = (config.engine == EngineKind::Memory).then(|| fingerprint(&config.dump_path()).ok()).flatten();
@@ -223,6 +244,7 @@ impl Dataset {
             };
             record.is_protected = is_protected;
             record.server = neighbors::describe(config);
+            record.log_end.take_if(|known| log_end.is_none_or(|end| end < *known));
             record.dump = dump;
             record.is_saving = false;
         });
@@ -276,6 +298,7 @@ impl Dataset {
     /// Records that the append-only file gets no further writes, if it has got them so far.
     pub(crate) fn note_log_closing(&self) {
         self.update(|record| {
+            record.log_end = None;
             if record.storage == Storage::Aof {
                 record.storage = Storage::Neither;
             }
@@ -290,6 +313,13 @@ impl Dataset {
     /// Records that the append-only file is complete, and gets all further writes.
     pub(crate) fn note_logging(&self) {
         self.update(|record| record.storage = Storage::Aof);
+    }
+
+    /// Records that the append-only file is durable up to `end`, as the server stops.
+    pub(crate) fn note_log_end(&self, end: LogEnd) {
+        if let Err(error) = self.try_update(|record| record.log_end = Some(end)) {
+            tracing::info!(%error, "cannot record where the append-only file ends");
+        }
     }
 
     pub(crate) fn note_protection(&self, is_protected: impl FnOnce() -> bool) {
