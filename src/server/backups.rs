@@ -41,11 +41,14 @@ use crate::server::storage::encryption::has_plaintext_tables;
 use crate::server::storage::save::View;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
-use aidb_command::internal::{RepositoryExt, join_history};
+use aidb_command::internal::{DatabasesExt, RepositoryExt, join_history};
+use aidb_engine::internal::{EngineExt, is_discardable};
 use last::LastBackup;
 use origin::Origin;
 
 const TICK: Duration = Duration::from_secs(1);
+/// How often a backup starts over after the removal of corrupt files that only held deleted data.
+const RETRIES_MAX: u32 = 3;
 /// Maximum interval between polls for the newest manifest.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Initial retry delay after a failed backup. It doubles with each failure, up to the backup period.
@@ -389,16 +392,23 @@ impl Backups {
             return Err(self.missing_backup_error(last));
         }
 
-        let context = BackupContext { settings: config.recorded(), last_number: last.map_or(0, |last| last.number) };
-        let source = self.source(&repository)?;
-        let hold = self.clients.hold_export();
-        let is_abandoned = move || hold.cancelled.is_set();
-        let created =
-            repository.create_unless_abandoned(source, context, Box::new(is_stopping), Box::new(is_abandoned.clone()));
-        let CreatedBackup { manifest, damaged_pieces } =
-            created.map_err(
-                move |error| if is_abandoned() { ExportHold::CANCELLED.into() } else { ServerError::from(error) },
-            )?;
+        let last_number = last.map_or(0, |last| last.number);
+        let mut retries = 0;
+        let CreatedBackup { manifest, damaged_pieces } = loop {
+            let context = BackupContext { settings: config.recorded(), last_number };
+            let source = self.source(&repository)?;
+            let hold = self.clients.hold_export();
+            let is_abandoned = move || hold.cancelled.is_set();
+            let stops = Box::new(is_stopping.clone());
+            match repository.create_unless_abandoned(source, context, stops, Box::new(is_abandoned.clone())) {
+                Ok(created) => break created,
+                Err(_) if is_abandoned() => return Err(ExportHold::CANCELLED.into()),
+                Err(error) if retries < RETRIES_MAX && is_discardable(&error) && self.remove_unused_corruption() => {
+                    retries += 1;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
         HostEnv.reached("server.backed_up");
         tracing::info!(backup_target = %self.target, %manifest, "backup complete");
         let manifest = Arc::new(manifest);
@@ -419,6 +429,17 @@ impl Backups {
             self.state.lock().status.purge_failures += 1;
         }
         recorded.map_err(|why| failure!("it is complete, but cannot be recorded as the last one: {why}"))
+    }
+
+    /// Compacts a standalone master's corrupt files away if no key needs their corrupt parts, and returns whether
+    /// none is left. Otherwise it leaves them alone, because a compaction may lose the names of the affected keys.
+    fn remove_unused_corruption(&self) -> bool {
+        let is_master = self.cluster.is_none() && !self.replication.follows();
+        let Some(engine) = self.backend.engine().filter(|_| is_master) else { return false };
+        let keys = engine.table_losses().and_then(|losses| self.backend.databases().corrupt_keys(Some(&losses)));
+        keys.is_ok_and(|keys| keys.is_empty())
+            && engine.compact_corrupt_blob_files().is_ok()
+            && engine.corruption_errors().is_empty()
     }
 
     fn source(&self, repository: &Repository<HostEnv>) -> Result<BackupSource<'_, HostEnv>, ServerError> {

@@ -114,6 +114,30 @@ fn corrupt_keys_of_every_type_are_found_and_deleted() {
     }
 }
 
+#[test]
+fn a_backup_succeeds_once_no_key_has_a_corrupt_value() {
+    for removal in ["DEL doomed", "FLUSHALL", "CORRUPTION DISCARD"] {
+        let [dir, target] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let flags = [&FLAGS[..], &["--backup-target", target.path().to_str().unwrap()]].concat();
+        let server = Process::start(dir.path(), &flags);
+        let client = &mut server.connect();
+        store(client, &["SET", "doomed", &doomed()], "+OK\r\n");
+        for number in 0..10 {
+            store(client, &["SET", &format!("intact{number}"), &"x".repeat(20_000)], "+OK\r\n");
+        }
+        compact(client, 1);
+        assert_eq!(server.terminate(), Some(0));
+        corrupt(dir.path());
+
+        let server = Process::start(dir.path(), &flags);
+        if removal.starts_with("CORRUPTION") {
+            assert!(server.connect().line_after("BACKUP").contains("CORRUPTION DISCARD"));
+        }
+        assert!(!server.connect().line_after(removal).starts_with('-'), "{removal}");
+        server.connect().ask("BACKUP", "+OK\r\n");
+    }
+}
+
 /// Returns the only table in `dir`, and the offset and first store key of each of its blocks.
 fn blocks(dir: &Path) -> (PathBuf, Vec<(usize, Vec<u8>)>) {
     let mut paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
