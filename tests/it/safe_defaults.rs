@@ -385,6 +385,39 @@ fn a_rewritten_or_new_log_may_be_shorter() {
 }
 
 #[test]
+fn a_log_with_more_databases_names_the_setting() {
+    for line in ["SELECT 20\r\nSET key 2", "MOVE key 20", "COPY key key DB 20", "SWAPDB 0 20"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = Process::start(dir.path(), &["--engine", "memory", "--databases", "32"]);
+        let mut client = server.connect();
+        for line in ["SET key 1"].into_iter().chain(line.lines()) {
+            assert!(!client.line_after(line).starts_with('-'), "{line}");
+        }
+        server.kill();
+        let text = refusal_in_memory(dir.path(), &[]);
+        assert!(text.contains("increase the `databases` setting"), "{text}");
+    }
+}
+
+#[test]
+fn a_server_that_cannot_start_advises_no_command() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Process::start(dir.path(), &[]);
+    server.connect().ask("SET key 1\r\nCOMPACT", "+OK\r\n+OK\r\n");
+    await_info(&server, "everything", "aidb_compact_completed:1");
+    assert_eq!(server.terminate(), Some(0));
+
+    let mut paths = std::fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("an entry").path());
+    let table = paths.find(|path| path.extension().is_some_and(|extension| extension == "sst")).expect("a table");
+    let mut bytes = std::fs::read(&table).expect("read");
+    bytes[20] ^= 1;
+    std::fs::write(&table, bytes).expect("written");
+    let text = refusal(&mut command(dir.path(), &[]));
+    let error = text.lines().last().expect("an error");
+    assert!(error.contains("aidb repair") && !error.contains("DISCARD"), "{text}");
+}
+
+#[test]
 fn a_log_that_a_downgrade_would_ignore_needs_its_setting() {
     let dir = tempfile::tempdir().expect("a directory");
     assert!(refusal_in_memory(dir.path(), &["--compatible-with", "0.5.0"]).contains("appendonly yes"));

@@ -20,6 +20,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::os::system_memory;
 use aidb_command::internal::check_repair_finished;
+use aidb_engine::internal::REMEDY_DISCARD;
 
 /// Returns the options to open the engine with.
 pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
@@ -152,7 +153,8 @@ pub(super) fn open_error(config: &Config, error: &Error) -> ServerError {
         _ if error.lacks_way_out() => {
             failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")
         }
-        _ => failure!("cannot open the data in {dir}: {error}"),
+        // A discard needs a running server.
+        _ => failure!("cannot open the data in {dir}: {}", error.to_string().replace(REMEDY_DISCARD, WAY_OUT)),
     }
 }
 

@@ -108,6 +108,9 @@ fn resolve_command<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Res
 fn classify_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
     let reply = String::from_utf8_lossy(reply);
     let error = reply.trim_start_matches('-').trim_end();
+    if error == "ERR DB index is out of range" {
+        return Err(format!("'{name}' names a database that does not exist; increase the `databases` setting"));
+    }
     if FailureKind::of(error) != FailureKind::Data {
         return Err(format!("'{name}' cannot be applied: {error}"));
     }
