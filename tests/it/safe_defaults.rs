@@ -270,6 +270,22 @@ fn a_snapshot_straight_after_turning_the_log_off_is_the_latest() {
 }
 
 #[test]
+fn a_log_that_is_turned_on_during_an_export_is_the_latest() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Process::start(dir.path(), &["--engine", "memory", "--save", "3600 1"]);
+    let mut client = server.connect();
+    // Enough keys for the export to outlast the next requests.
+    client.ask("EVAL \"for i = 1, 20000 do redis.call('SET', i, i) end return 1\" 0", ":1\r\n");
+    assert!(client.line_after("BGREWRITEAOF").starts_with('+'));
+    eventually("the export begins", || dir.path().join("appendonlydir").exists());
+    client.ask("CONFIG SET appendonly yes", "+OK\r\n");
+    await_info(&server, "persistence", "aof_rewrite_in_progress:0");
+    client.ask("SET late 1", "+OK\r\n");
+    server.kill();
+    assert!(refusal_in_memory(dir.path(), &["--appendonly", "no"]).contains("append-only file that may be newer"));
+}
+
+#[test]
 fn a_server_whose_files_were_deleted_does_not_start_empty() {
     for (flags, later_flags, lost) in [
         ("--engine=memory=--save=60 1", "", "RDB file"),

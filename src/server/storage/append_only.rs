@@ -344,9 +344,16 @@ impl AppendOnlyLog {
 
     /// Runs pending jobs until none remain.
     fn run(&self) {
+        let mut has_exported = false;
         loop {
             let (job, settings) = {
                 let mut work = self.work.lock();
+                // An exported log stays open if `appendonly` was turned on meanwhile.
+                if std::mem::take(&mut has_exported) && work.settings.enabled {
+                    drop(work);
+                    self.dataset.note_logging();
+                    continue;
+                }
                 let Some(job) = self.next_job(&work) else {
                     work.busy = false;
                     work.writing_since = None;
@@ -364,6 +371,7 @@ impl AppendOnlyLog {
                 Job::Rewrite => append_only::rewrite(&self.env, &self.databases, settings.has_snapshot),
                 Job::Close => self.end(),
             };
+            has_exported = job == Job::Create && !settings.enabled && done.is_ok();
             let now = self.env.now();
             let mut work = self.work.lock();
             let took = work.writing_since.take().map(|since| now.since(since));
