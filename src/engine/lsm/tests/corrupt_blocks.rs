@@ -427,3 +427,24 @@ fn a_sequence_skips_ahead_once_its_value_is_discarded() {
     db.discard_corrupt_values().unwrap();
     assert!(next_id().unwrap() > 2);
 }
+
+#[test]
+fn keys_between_a_tombstone_and_a_corrupt_first_block_stay_readable() {
+    let dir = TempDir::new().unwrap();
+    let options = Options { filter_bits_per_key: 1, ..manual() };
+    let db = DB::open(dir.path(), options.clone()).unwrap();
+    fill(&db, "old");
+    db.delete_range(key(0)..key(1)).unwrap();
+    for number in 200..KEYS {
+        db.put(key(number), "new").unwrap();
+    }
+    db.flush().unwrap();
+    db.close().unwrap();
+    corrupt_block(tables(dir.path()).last().unwrap(), &options, 0);
+
+    let db = DB::open(dir.path(), options).unwrap();
+    assert!(db.get(key(200)).unwrap_err().is_corruption());
+    for number in 1..200 {
+        assert_eq!(db.get(key(number)).unwrap().unwrap(), b"old");
+    }
+}

@@ -100,6 +100,10 @@ impl<E: Env> Table<E> {
             Some(global_seq) if global_seq > seq => return Ok(None),
             Some(_) => Tag::seek(SeqNum(0)),
         };
+        // Range tombstones can extend the table below its first block, whose corruption must not fail such a key.
+        if self.info().ranges.is_some() && key < self.info().smallest.0.as_slice() {
+            return Ok(None);
+        }
         let top = match self.resident() {
             Resident::Whole(whole) => {
                 return Ok(whole.find(key, tag).map(|at| EntryLocation { block: whole.block(at), tag }));
