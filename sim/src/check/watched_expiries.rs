@@ -14,6 +14,10 @@ pub(super) struct WatchedExpiries<'a> {
     fading: &'a Fading,
     /// Bounds on the expiry time of each value that has one.
     pending: BTreeMap<KeyId, (u64, u64)>,
+    /// The same for each key whose last event was its expiry.
+    expired: BTreeMap<KeyId, (u64, u64)>,
+    /// Expiries that may have overtaken a merge, and can therefore arrive again.
+    repeatable: BTreeMap<KeyId, (u64, u64)>,
     /// A lower bound on the time of the latest expiry that has been delivered.
     delivered: u64,
 }
@@ -29,15 +33,16 @@ impl<'a> WatchedExpiries<'a> {
                 pending.insert(key, (from, if may.there { u64::MAX } else { to }));
             }
         }
-        WatchedExpiries { fading, pending, delivered: 0 }
+        WatchedExpiries { fading, pending, expired: BTreeMap::new(), repeatable: BTreeMap::new(), delivered: 0 }
     }
 
     /// Follows events that belong to no commit, and have arrived by the time `clock_max`.
     pub(super) fn expire(&mut self, effects: &Effects, clock_max: u64) -> Result<(), String> {
         for (keys, effect) in effects {
-            match self.pending.remove(&keys.start) {
-                Some((from, _)) if *effect == Effect::Delete && from <= clock_max => {
+            match self.pending.remove(&keys.start).or_else(|| self.repeatable.remove(&keys.start)) {
+                Some((from, to)) if *effect == Effect::Delete && from <= clock_max => {
                     self.delivered = self.delivered.max(from);
+                    self.expired.insert(keys.start, (from, to));
                 }
                 _ => return Err(format!("received {effect:?} for key {} without a commit or an expiry", keys.start)),
             }
@@ -67,9 +72,16 @@ impl<'a> WatchedExpiries<'a> {
         }
 
         for (keys, effect) in effects {
+            if !matches!(effect, Effect::Merge(_)) {
+                self.expired.retain(|key, _| !keys.contains(key));
+                self.repeatable.retain(|key, _| !keys.contains(key));
+            }
             match *effect {
                 // An operand expires with the value below it.
-                Effect::Merge(_) => {}
+                Effect::Merge(_) => {
+                    let overtaken = self.expired.remove_entry(&keys.start).filter(|(_, (_, to))| earliest <= *to);
+                    self.repeatable.extend(overtaken);
+                }
                 Effect::Put { stamp, expires: true } => {
                     self.pending.insert(keys.start, self.fading.expiry(keys.start, stamp).unwrap_or(UNKNOWN));
                 }

@@ -88,6 +88,7 @@ fn an_expiry_is_a_deletion_in_its_place_among_the_commits() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "one of the watchers blocks a real thread")]
 async fn an_expiry_wakes_the_watchers_that_wait() {
     let db = DB::builder_in_memory().open_async().await.unwrap();
     let names = db.map(NAMES).await.unwrap();
