@@ -84,12 +84,12 @@ impl<'a> Fields<'a> {
         hash64(&self.json[field.name_end..field.end], field.path)
     }
 
-    /// Returns the names from the outermost one to that of `field`, joined with dots.
-    pub(super) fn dotted_path(&self, field: &Field<'_>) -> String {
+    /// Returns the names from the outermost one to that of `field`.
+    pub(super) fn names_to<'f>(&'f self, field: &'f Field<'a>) -> Vec<Cow<'f, str>> {
         let outward = std::iter::successors(Some(field), |field| Some(&self.list[field.parent?]));
         let mut names = Vec::from_iter(outward.map(|field| String::from_utf8_lossy(&field.name)));
         names.reverse();
-        names.join(".")
+        names
     }
 
     /// Returns the text with another field of the same name in front of `field`.

@@ -6,6 +6,7 @@
 
 use super::fields::{Field, Fields};
 use crate::base::sorted_map::{SortedMap, SortedSet};
+use std::borrow::Cow;
 
 /// Each probe decodes the whole value.
 const PROBES_MAX: usize = 256;
@@ -64,13 +65,13 @@ impl<'a> RoundTrip<'a> {
                 continue;
             }
 
-            let path = original.dotted_path(field);
-            if removed.iter().any(|pattern| matches(&segments(pattern), &segments(&path))) {
+            let path = original.names_to(field);
+            if removed.iter().any(|pattern| matches(&segments(pattern), &path)) {
                 fates.push(Fate::Removed);
             } else if !is_ignored && probes.as_mut().is_some_and(|probes| probes.is_read(field)) {
                 fates.push(Fate::Renamed);
             } else {
-                return Some(path.chars().take(SHOWN_CHARS_MAX).collect());
+                return Some(path.join(".").chars().take(SHOWN_CHARS_MAX).collect());
             }
         }
         None
@@ -129,10 +130,12 @@ fn segments(path: &str) -> Vec<&str> {
     path.split('.').collect()
 }
 
-fn matches(pattern: &[&str], path: &[&str]) -> bool {
+fn matches(pattern: &[&str], path: &[Cow<'_, str>]) -> bool {
     match (pattern, path) {
         (["**", rest @ ..], _) => (0..=path.len()).any(|skipped| matches(rest, &path[skipped..])),
-        ([wanted, pattern @ ..], [name, path @ ..]) => (wanted == name || *wanted == "*") && matches(pattern, path),
-        _ => pattern.is_empty() && path.is_empty(),
+        (["*", rest @ ..], [_, path @ ..]) => matches(rest, path),
+        // A name can contain dots too.
+        (_, [name, path @ ..]) => pattern.strip_prefix(&*segments(name)).is_some_and(|rest| matches(rest, path)),
+        (_, []) => pattern.is_empty(),
     }
 }

@@ -159,6 +159,11 @@ fn a_field_that_the_type_ignores_fails_the_read() {
         }
     }
     assert_eq!(lost_field::<Old>(&serde_json::json!({ "name": "", "a\"b": { "c": 1 } }), &[]).unwrap(), "a\"b");
+
+    let by_address = serde_json::json!({ "ada@example.org": { "name": "Ada", "nick": "A" } });
+    let lost = |removed| lost_field::<std::collections::BTreeMap<String, Old>>(&by_address, &[removed]);
+    assert_eq!(lost("ada@example.nick").unwrap(), "ada@example.org.nick");
+    assert_eq!(["*.nick", "ada@example.org.nick"].map(lost), [None, None]);
 }
 
 #[test]
