@@ -133,9 +133,14 @@ fn a_move_takes_every_entry_or_none() {
     assert_fails(db.map(V1), "has moved to \"copy\"");
 
     let move_back = || db.migrate(V1).move_from(COPY, V1, |key, _, rows| Ok(rows.put(&(-key as u32), &0)?)).open();
-    assert_fails(move_back(), "free this name with `drop_map`");
+    for _ in 0..2 {
+        assert_eq!(move_back().unwrap().len().unwrap(), 10);
+    }
+    assert_fails(db.map(COPY), "has moved to");
+    assert!(negate().unwrap().iter().keys().map(Result::unwrap).eq(-9..=0));
+
     assert!(db.drop_map(V1).unwrap());
-    assert_eq!(move_back().unwrap().len().unwrap(), 10);
+    assert_eq!(db.map(V1).unwrap().len().unwrap(), 0);
 }
 
 #[test]

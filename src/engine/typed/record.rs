@@ -109,7 +109,11 @@ impl MapRecord {
 
     /// Returns the version of the rows, unless they have moved.
     pub(super) fn live_version(self) -> Option<u32> {
-        (!matches!(self.phase, MapPhase::MovedTo(_))).then_some(self.version)
+        (!self.has_moved()).then_some(self.version)
+    }
+
+    pub(super) fn has_moved(&self) -> bool {
+        matches!(self.phase, MapPhase::MovedTo(_))
     }
 
     /// Fails unless the map `name` is [ready](MapPhase::Ready).
@@ -122,7 +126,9 @@ impl MapRecord {
             MapPhase::MovingTo(other) => format!("is partly moved to {other:?}; finish that with `move_from`"),
             MapPhase::CopyingFrom(other) => format!("is partly moved from {other:?}; finish that with `move_from`"),
             MapPhase::MovedTo(other) => {
-                format!("has moved to {other:?}; open that map, or free this name with `drop_map`")
+                format!(
+                    "has moved to {other:?}; open that map, move it back with `move_from`, or free this name by calling `drop_map` once"
+                )
             }
         };
         Err(Error::invalid_argument(format_args!("map {name:?} {problem}")))

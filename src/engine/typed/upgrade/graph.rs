@@ -77,6 +77,7 @@ impl<'a> StepGraph<'a> {
             graph.check_no_cycle(edge.from(), &mut visited)?;
         }
         for edge in &graph.edges {
+            graph.check_not_repeated(*edge)?;
             graph.check_output(*edge)?;
         }
         for merge in graph.merges() {
@@ -87,21 +88,30 @@ impl<'a> StepGraph<'a> {
 
     fn check_start(&self, edge: Edge<'a>) -> Result<()> {
         let (from, to) = (edge.from(), edge.to());
-        // A map may first fill another, and in a later release be merged into it.
-        let is_repeated =
-            |other: &Edge<'a>| other.to() == to || other.to().0 == to.0 && other.is_move() == edge.is_move();
         let problem = if from.1 == 0 {
-            "can never run, because versions start at 1".into()
+            "can never run, because versions start at 1"
         } else if edge.is_move() && from.0 == to.0 {
-            "moves its rows to the same map; use `convert`".into()
+            "moves its rows to the same map; use `convert`"
         } else if self.declared_at(from).is_some() && !edge.is_copy() {
-            "starts at the declared version; raise that with `MapDef::version`".into()
-        } else if self.edges_from(from).iter().filter(|other| is_repeated(other)).count() > 1 {
-            format!("to map {:?} is declared twice; each row goes through every step, so declare it only once", to.0)
+            "starts at the declared version; raise that with `MapDef::version`"
         } else {
             return edge.step.from.validate();
         };
-        Err(invalid_step(from, &problem))
+        Err(invalid_step(from, problem))
+    }
+
+    /// A map may first fill another, and in a later release be merged into it.
+    fn check_not_repeated(&self, edge: Edge<'a>) -> Result<()> {
+        let to = edge.to();
+        let is_same_map = |other: Node<'a>| other.0 == to.0 && !self.are_separate_uses(other, to);
+        let is_repeated =
+            |other: &&Edge<'a>| other.to() == to || is_same_map(other.to()) && other.is_move() == edge.is_move();
+        if self.edges_from(edge.from()).iter().filter(is_repeated).count() == 1 {
+            return Ok(());
+        }
+        let problem =
+            format!("to map {:?} is declared twice; each row goes through every step, so declare it only once", to.0);
+        Err(invalid_step(edge.from(), &problem))
     }
 
     /// `visited` is false for the definitions on the current path.
@@ -213,6 +223,17 @@ impl<'a> StepGraph<'a> {
     /// Returns the steps that move the rows at `from` to other maps, at once or after other steps.
     pub(super) fn moves_from(&self, from: Node<'a>) -> impl Iterator<Item = Edge<'a>> {
         self.lineage(from).concat_map(|at| self.edges_from(at)).copied().filter(|edge| edge.is_move())
+    }
+
+    /// Returns true if the rows at `stored` have moved or will move, and `later` is a new map under their name.
+    pub(super) fn reuses_name(&self, stored: Node<'a>, has_moved: bool, later: Node<'_>) -> bool {
+        let will_move = || self.moves_from(stored).next().is_some() && self.lineage(stored).all(|at| at != later);
+        stored.1 < later.1 && (has_moved || will_move())
+    }
+
+    /// Returns true if two definitions of one name are different maps, because the earlier one moves away.
+    pub(super) fn are_separate_uses(&self, one: Node<'a>, other: Node<'a>) -> bool {
+        self.reuses_name(one.min(other), false, one.max(other))
     }
 
     /// Returns true if the map stays at the definition `at`, because only copies start there.

@@ -177,6 +177,53 @@ fn two_maps_swap_their_names() {
 }
 
 #[test]
+fn a_name_that_a_skipped_release_has_reused_starts_empty() {
+    let [reused, copy, counts] = [numbers("stock", 2), numbers("copy", 1), numbers("prices", 2)];
+    for has_renamed in [false, true] {
+        let db = filled(3);
+        let renamed = || db.migrate(RENAMED).move_from(STOCK_V1, RENAMED, unchanged);
+        if has_renamed {
+            renamed().open().unwrap();
+        }
+        let prices = db
+            .migrate(counts)
+            .convert(PRICES_V1, counts, |key, _, rows| unchanged(key, rows.old(reused)?.len()? as u32, rows));
+        db.upgrade((renamed(), prices, db.migrate(reused), db.migrate(copy).convert(reused, copy, unchanged))).unwrap();
+        assert_eq!(rows(&db, counts), [(0, 0), (1, 0), (2, 0)]);
+        assert_eq!([RENAMED, reused, copy].map(|map| rows(&db, map).len()), [3, 0, 0]);
+    }
+}
+
+#[test]
+fn a_name_that_skipped_releases_have_filled_and_moved_is_filled_only_once() {
+    let [reused, last] = [numbers("stock", 2), numbers("last", 1)];
+    let db = filled(3);
+    let renamed = || db.migrate(RENAMED).move_from(STOCK_V1, RENAMED, unchanged);
+    renamed().open().unwrap();
+    for _ in 0..2 {
+        let moved = db.migrate(last).convert(PRICES_V1, reused, unchanged).move_from(reused, last, unchanged);
+        db.upgrade((renamed(), moved, db.migrate(PRICES_V1))).unwrap();
+        assert_eq!(rows(&db, last).len(), 3);
+    }
+}
+
+#[test]
+fn one_source_fills_two_maps_that_have_had_the_same_name() {
+    let db = filled(3);
+    let [first, second] = [1, 2].map(|version| numbers("part", version));
+    let renamed = db.migrate(RENAMED).convert(STOCK_V1, first, unchanged).move_from(first, RENAMED, unchanged);
+    db.upgrade((renamed, db.migrate(second).convert(STOCK_V1, second, unchanged))).unwrap();
+    assert_eq!([RENAMED, second].map(|map| rows(&db, map).len()), [3, 3]);
+}
+
+#[test]
+fn an_empty_map_goes_through_merges_and_skipped_releases() {
+    let db = filled(0);
+    start_release(&db, 4, false, &AtomicU32::new(0));
+    assert!(rows(&db, numbers("stock", 3)).is_empty() && !has_scratch_keyspaces(&db));
+}
+
+#[test]
 fn opening_drops_what_an_interrupted_upgrade_has_saved() {
     let dir = tempfile::tempdir().unwrap();
     let db = DB::builder(&dir).open().unwrap();

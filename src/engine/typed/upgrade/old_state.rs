@@ -9,6 +9,7 @@ use crate::lsm::{ByteRange, DbIterator, Readable, Sealed, Snapshot, Value};
 use crate::typed::MapContext;
 use crate::typed::catalog::{MapTypes, StoredMap, check_formats};
 use crate::typed::map::MapSettings;
+use crate::typed::record::MapRecord;
 use std::any::TypeId;
 use std::cell::RefCell;
 use std::fmt;
@@ -98,16 +99,23 @@ impl<E: Env> RowFlow<'_, '_, E> {
         }
 
         let (name, snapshot) = (&*types.name, &self.moment.snapshot);
-        let Some(keyspace) = self.db.find_keyspace(name) else {
+        let catalog = snapshot.of(&self.db.catalog()?)?;
+        let keyspace = self.db.find_keyspace(name);
+        let record = keyspace.as_ref().map(|it| MapRecord::read(&catalog, name, it.id())).transpose()?.flatten();
+        let starts_anew = record
+            .is_some_and(|record| self.graph.reuses_name((name, record.version), record.has_moved(), node(types)));
+        let Some(keyspace) = keyspace.filter(|_keyspace| !starts_anew) else {
             // Had the user not skipped a release, the map would have rows, unless it gets its first ones later.
             let is_later = |at| self.graph.lineage(node(types)).any(|later| later == at);
-            if let Some(edge) = self.edges.iter().find(|edge| edge.to().0 == name && !is_later(edge.to())) {
-                return Err(unavailable(types, edge.to().1));
+            let is_other_use = |at| self.graph.are_separate_uses(at, node(types));
+            let mut own = self.edges.iter().map(|edge| edge.to()).filter(|to| to.0 == name);
+            if let Some((_, version)) = own.find(|to| !is_later(*to) && !is_other_use(*to)) {
+                return Err(unavailable(types, version));
             }
             return Ok(SnapshotRows { snapshot: snapshot.clone(), exists: false });
         };
 
-        let (rows, catalog) = (snapshot.of(&keyspace)?, snapshot.of(&self.db.catalog()?)?);
+        let rows = snapshot.of(&keyspace)?;
         let map = StoredMap { name, id: keyspace.id(), rows: &rows, catalog: &catalog };
         types.check_readable(&map, keyspace.recorded_version()).map_err(|error| match error.kind() {
             ErrorKind::VersionMismatch { stored, .. } => unavailable(types, *stored),

@@ -131,7 +131,9 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
 
         for edge in self.graph.edges.iter().filter(|edge| edge.is_move()) {
             let name = edge.from().0;
-            let is_unused = self.graph.position(name).is_none() && self.recorded(name).is_none();
+            // A skipped release may have used the name again.
+            let is_outdated = |map: &LockedMap<'a, E>| map.record.has_moved() && map.record.version < edge.from().1;
+            let is_unused = self.graph.position(name).is_none() && self.recorded(name).is_none_or(is_outdated);
             if is_unused && !maps[edge.owner].keeps_rows() && !is_listed(&moved, name) {
                 moved.push(self.marker(*edge, edge.step.from.new_record())?);
             }
@@ -246,7 +248,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         };
 
         let stored = map.record.version;
-        if matches!(map.record.phase, MapPhase::MovedTo(_)) {
+        if map.record.has_moved() {
             return Ok(stored < target.1);
         }
         if stored != target.1 {
@@ -333,6 +335,9 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     fn check_needs_no_source(&self, at: usize, sources: &[StoredRows<'a, E>]) -> Result<()> {
         for edge in self.graph.edges.iter().filter(|edge| edge.owner == at && edge.from().0 != edge.to().0) {
             let Some(map) = self.recorded(edge.from().0) else { continue };
+            if self.graph.reuses_name((edge.from().0, map.record.version), map.record.has_moved(), edge.from()) {
+                continue;
+            }
             if let MapPhase::MovedTo(to) = &map.record.phase
                 && (edge.is_copy() || self.names.iter().all(|types| types.name != *to))
             {
@@ -354,10 +359,15 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         let rebuild = MapPlan { declaration, rows: RowPlan::Rebuild, indexes: IndexPlan::for_new_rows(declaration) };
         let Some(map) = &mut self.maps[at] else { return check_no_filter(self.db, declaration).map(|()| rebuild) };
 
-        // A program that knows where the rows have moved can give their name to a new map.
+        // A program that knows where the rows have moved can give their name to a new map, or move them back.
         let stored = (&*declaration.types.name, map.record.version);
-        let has_moved = matches!(map.record.phase, MapPhase::MovedTo(_));
-        let is_rebuilt = if has_moved { graph.moves_from(stored).next().is_some() } else { has_new_rows };
+        let is_rebuilt = match &map.record.phase {
+            MapPhase::MovedTo(to) => {
+                let moves_back = |edge: &Edge<'a>| edge.owner == at && edge.is_move() && edge.from().0 == to;
+                graph.moves_from(stored).next().is_some() || has_new_rows && graph.edges.iter().any(moves_back)
+            }
+            _ => has_new_rows,
+        };
         if is_rebuilt {
             map.check_declared_indexes(declaration)?;
             return map.make_exclusive("migrate").map(|()| rebuild);
