@@ -6,7 +6,6 @@ use aidb::env::{Env, StdEnv};
 use aidb::typed::Codec;
 use aidb::{DB, Durability, Json, MapDef, Postcard, PrefixFilter, Result, Unchecked};
 use std::hint::black_box;
-use std::time::Duration;
 
 const ENTRIES: u64 = 200_000;
 /// Rounds are short, so that some of them run without being preempted.

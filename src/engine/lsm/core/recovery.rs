@@ -108,6 +108,10 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let live: SortedSet<_> = durable.trees.values().concat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
     let layout = if durable.has_compact_wal && gate.allows_compact_wal() { Layout::Compact } else { Layout::Full };
+    // A crash may have interrupted the switch to this MANIFEST, whose marker must be durable before a compact segment is.
+    if layout == Layout::Compact && found.has_several_manifests() {
+        env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))?;
+    }
     let (log, mut replayed, recovery) = replay_log(&env, dir, &within_budget, layout, &durable)
         .map_err(|error| if error.lacks_way_out() { error.with_way_out(WAY_OUT, false) } else { error })?;
     gate.set_marks_compact_wal(log.has_compact_segments());
@@ -117,6 +121,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     }
 
     trees[&DEFAULT_KEYSPACE].tree.check_operator(options.merge_operator.as_deref())?;
+    let inherited_seq = if durable.wal_end.is_none() { replayed.last_seq } else { SeqNum(0) };
     let clock = Arc::new(Clock::new(&env, replayed.clock));
     let (time, wall) = clock.to_record(&env);
     let edit = VersionEdit {
@@ -177,6 +182,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         events,
         gate,
         recovery,
+        inherited_seq,
     };
     Ok(parts.into_core(durable.next_keyspace, last_seq, manifest_no + 1))
 }
@@ -289,6 +295,10 @@ impl DirListing {
 impl<'a> Found<'a> {
     pub(in crate::lsm) fn list<E: Env>(env: &E, dir: &'a Path) -> Result<Found<'a>> {
         Ok(Found { dir, main: DirListing::new(env, dir)?, cold: None })
+    }
+
+    fn has_several_manifests(&self) -> bool {
+        self.main.kinds.iter().filter(|kind| matches!(kind, FileType::Manifest(_))).count() > 1
     }
 
     /// Lists the cold directory too.
@@ -829,6 +839,7 @@ struct Parts<'a, E: Env> {
     events: Events<E>,
     gate: Gate,
     recovery: RecoveryReport,
+    inherited_seq: SeqNum,
 }
 
 impl<E: Env> Parts<'_, E> {
@@ -889,6 +900,7 @@ impl<E: Env> Parts<'_, E> {
             visible: AtomicU64::new(last_seq.0),
             pending_syncs: PendingSyncs::default(),
             recovery: self.recovery,
+            inherited_seq: self.inherited_seq,
             clock: self.clock,
             expiry_timer,
             next_file: AtomicU64::new(next_file),

@@ -86,6 +86,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) visible: AtomicU64,
     pub(in crate::lsm) pending_syncs: PendingSyncs,
     pub(in crate::lsm) recovery: RecoveryReport,
+    /// See [`Engine::inherited_seq`](crate::Engine::inherited_seq).
+    pub(in crate::lsm) inherited_seq: SeqNum,
     pub(in crate::lsm) clock: Arc<Clock>,
     pub(in crate::lsm) expiry_timer: Arc<super::watch::ExpiryTimer<E>>,
     pub(in crate::lsm) next_file: AtomicU64,

@@ -555,14 +555,15 @@ impl<E: Env> Engine<E> {
         self.core().recovery
     }
 
+    /// Returns the last commit before this open if the MANIFEST did not record the end of the WAL, which is the case
+    /// after any release before 0.6.0. Otherwise returns 0.
+    pub(crate) fn inherited_seq(&self) -> SeqNum {
+        self.core().inherited_seq
+    }
+
     /// Returns the newest sequence number that readers see.
     pub fn visible_seq(&self) -> SeqNum {
         self.core().readable()
-    }
-
-    #[doc(hidden)]
-    pub fn in_tables(&self) -> SeqNum {
-        self.flushed_seq()
     }
 
     /// Returns the sequence number up to which all commits are flushed. These survive any crash, even without a

@@ -190,7 +190,7 @@ impl<E: Env> LockedMap<'_, E> {
         reverse: Option<&Keyspace<E>>,
     ) -> Result<()> {
         let ids = Vec::from_iter(declared.iter().map(|(keyspace, _)| keyspace.as_ref().map_or(0, Keyspace::id)));
-        let stamp = schema.stamp(self.db.env(), &ids);
+        let stamp = schema.stamp(self.db, &ids);
         let is_stamped = stamp != NO_STAMP && self.stamp()? == stamp;
 
         let snapshot = self.db.snapshot();
@@ -226,7 +226,7 @@ impl<E: Env> LockedMap<'_, E> {
     ) -> Result<Option<(KeyWriter, KeyWriter)>> {
         let IndexSet { schema, ids, .. } = indexes;
         let all_match = schema.matching_ids.iter().map(|id| id.load(Relaxed)).eq(ids.iter().copied());
-        let stamp = if all_match { schema.stamp(self.db.env(), ids) } else { NO_STAMP };
+        let stamp = if all_match { schema.stamp(self.db, ids) } else { NO_STAMP };
         let record = (record::stamp_key(self.rows.name()), KeyWriter::of(&(self.rows.id(), stamp)));
         Ok((self.stamp()? != stamp).then_some(record))
     }

@@ -10,7 +10,7 @@ use crate::planted;
 use crate::typed::catalog::MapTypes;
 use crate::typed::record::MapRecord;
 use crate::typed::row_writer::RowState;
-use crate::typed::{Codec, Key, KeyWriter, decode_key, decode_value};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_key, decode_value};
 use std::any::TypeId;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -44,13 +44,14 @@ impl IndexSpec {
 pub(super) type IndexEntry = (usize, KeyWriter);
 pub(crate) type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 /// Appends the index keys for a row key and value.
-type ExtractKeys = Box<dyn Fn(&[u8], &[u8], &mut Vec<IndexEntry>) -> Result<()> + Send + Sync>;
+type ExtractKeys = Box<dyn Fn(&MapContext, &[u8], &[u8], &mut Vec<IndexEntry>) -> Result<()> + Send + Sync>;
 
 /// The declared indexes of a map.
 pub(crate) struct IndexSchema {
     pub(super) map: String,
     pub(in crate::typed) show_row_key: fn(&[u8]) -> String,
     pub(crate) specs: Vec<IndexSpec>,
+    context: MapContext,
     extract: ExtractKeys,
     /// For each index, the ID of a keyspace that these very functions have built or [verified](super::verify), or 0.
     pub(super) matching_ids: Vec<AtomicU32>,
@@ -74,9 +75,8 @@ impl IndexSchema {
     ) -> Self {
         let specs = indexes.iter().map(|(spec, _)| *spec).collect();
         let matching_ids = indexes.iter().map(|_| AtomicU32::new(0)).collect();
-        let map = types.context();
-        let extract: ExtractKeys = Box::new(move |key, value, entries| {
-            let value = decode_value::<K, V, C>(&map, key, value)?;
+        let extract: ExtractKeys = Box::new(move |map, key, value, entries| {
+            let value = decode_value::<K, V, C>(map, key, value)?;
             let mut has_keyed = false;
             for (at, (_, function)) in indexes.iter().enumerate() {
                 match function {
@@ -88,7 +88,7 @@ impl IndexSchema {
                 return Ok(());
             }
 
-            let row = (decode_key::<K>(&map, key)?, value);
+            let row = (decode_key::<K>(map, key)?, value);
             for (at, (_, function)) in indexes.iter().enumerate() {
                 if let IndexFunction::OfRow(keys) = function {
                     keys(&row, &mut |key| entries.push((at, key)));
@@ -100,6 +100,7 @@ impl IndexSchema {
             map: types.name.clone(),
             show_row_key: types.show_key,
             specs,
+            context: types.context(),
             extract,
             matching_ids,
             code_id: OnceLock::new(),
@@ -131,8 +132,13 @@ impl IndexSchema {
 
     /// Returns the entries of a row, sorted and distinct.
     pub(in crate::typed) fn entries(&self, key: &[u8], value: &[u8]) -> Result<Vec<IndexEntry>> {
+        self.entries_in(&self.context, key, value)
+    }
+
+    /// Like [`entries`](Self::entries), but decodes the row as `context` says.
+    pub(super) fn entries_in(&self, context: &MapContext, key: &[u8], value: &[u8]) -> Result<Vec<IndexEntry>> {
         let mut entries = Vec::with_capacity(self.specs.len());
-        (self.extract)(key, value, &mut entries)?;
+        (self.extract)(context, key, value, &mut entries)?;
         for (at, entry) in &mut entries {
             let spec = &self.specs[*at];
             if !spec.is_unique {

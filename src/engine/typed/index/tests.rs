@@ -123,6 +123,34 @@ fn each_build_verifies_once_unless_another_has_run_since() {
     let again = if cfg!(target_os = "linux") { 0 } else { 1000 };
     let starts = [counting, counting, counting.unverified(), counting, BY_EXACT_NAME, counting, counting];
     assert_eq!(starts.map(calls_at_start), [1000, again, 0, 1000, 0, 1000, again]);
+
+    // Without a WAL, a checkpoint's MANIFEST looks like that of 0.5.0, which writes rows and leaves the stamp alone.
+    let copy = tempfile::tempdir().unwrap();
+    let db = DB::builder(&dir).open().unwrap();
+    db.flush().unwrap();
+    db.checkpoint(copy.path().join("db")).unwrap();
+    DB::builder(copy.path().join("db")).open().unwrap().migrate(NAMES).with(counting).open().unwrap();
+    assert_eq!(CALLS.load(Relaxed), 1000);
+}
+
+#[cfg(feature = "serde-json")]
+#[test]
+fn rows_with_a_newer_field_are_verified_too() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Old {
+        name: String,
+    }
+    let db = DB::builder_in_memory().open().unwrap();
+    let by_name = Index::unique("name", |row: &serde_json::Value| row["name"].as_str().map(str::to_lowercase));
+    let newer = db.migrate(MapDef::<u32, _, crate::Json>::new("users")).with(by_name).open().unwrap();
+    newer.put(&1, &serde_json::json!({ "name": "Ada", "nick": "A" })).unwrap();
+    drop(newer);
+
+    let older =
+        |index: Index<Old, String>| db.migrate(MapDef::<u32, Old, crate::Json>::new("users")).with(index).open();
+    assert_fails(older(Index::unique("name", |row| Some(row.name.clone()))).map(drop), "`nick`");
+    let same = older(Index::unique("name", |row| Some(row.name.to_lowercase()))).unwrap();
+    assert_fails(same.put(&2, &Old { name: "ADA".into() }), "duplicate key");
 }
 
 #[test]

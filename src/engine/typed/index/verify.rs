@@ -12,8 +12,9 @@ use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::panics::catch_panic;
 use crate::env::Env;
-use crate::lsm::{Cursor, Readable};
+use crate::lsm::{Cursor, Engine, Readable};
 use crate::planted;
+use crate::typed::MapContext;
 use crate::typed::survey::visit_readable;
 
 /// Stands for unknown code, and matches nothing.
@@ -36,11 +37,12 @@ pub(super) struct Verdict {
 }
 
 impl IndexSchema {
-    /// Returns the stamp for this build's functions on the index keyspaces `ids`.
-    pub(super) fn stamp(&self, env: &impl Env, ids: &[u32]) -> u64 {
+    /// Returns the stamp for this build's functions on the index keyspaces `ids`. Earlier releases write without
+    /// updating the stamp, so it also depends on whether one has just had the database.
+    pub(super) fn stamp<E: Env>(&self, db: &Engine<E>, ids: &[u32]) -> u64 {
         let code = self.code_id.get_or_init(|| {
             let functions = Vec::from_iter(self.specs.iter().map(|spec| spec.source.function));
-            env.code_id(&functions)
+            db.env().code_id(&functions).map(|code| code ^ db.inherited_seq().0)
         });
         let add =
             |stamp: u64, (id, is_verified): (&u32, bool)| hash64(&id.to_le_bytes(), stamp ^ u64::from(is_verified));
@@ -55,12 +57,15 @@ impl IndexSchema {
 
         let ids = Vec::from_iter(map.indexes.iter().map(|index| index.as_ref().map_or(0, |(_, id)| *id)));
         let mut reverse = map.reverse.as_ref().map(|it| it.iter().without_caching().into_cursor()).transpose()?;
+        // A row that has a newer release's fields still has to be found by its other ones.
+        let lenient = MapContext { removed_fields: &["**"], ..MapContext::default() };
         let mut rows = 0;
         let is_complete = visit_readable(&map.rows, &mut |key, value| {
             rows += 1;
             planted!(env, "index_verifies_first_rows" => if rows > 2 { return Ok(()) });
             // A row that does not decode keeps its entries, and fails the reads that reach it.
-            let Ok(Ok(mut computed)) = catch_panic("an index function", || self.entries(key, value)) else {
+            let Ok(Ok(mut computed)) = catch_panic("an index function", || self.entries_in(&lenient, key, value))
+            else {
                 return Ok(());
             };
             computed.retain(|(at, _)| map.indexes[*at].is_some());

@@ -65,7 +65,7 @@ impl<'a> Comparison<'a> {
 
         let old_names = positions(old.names.iter().filter(|name| Some(name.1) != old.gap), align);
         let new_names = positions(new.names.iter(), |at| at);
-        for (name, after) in new_names.iter() {
+        for (name, after) in &new_names {
             match old_names.get(name) {
                 // Nested structs and arrays repeat a name, and only some of its uses may have been renamed.
                 Some(before) if !is_subset(before, after) && !is_subset(after, before) => {

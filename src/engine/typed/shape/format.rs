@@ -91,10 +91,9 @@ impl Shape {
     fn validated(self) -> Option<Shape> {
         let is_valid =
             |field: &Field| field.content < self.groups.len() && field.kind.has_content() == (field.content != 0);
-        let mut fields = self.groups.iter().concat_map(|group| &group.layouts).concat_map(|layout| &layout.fields);
-        let is_valid = !self.groups.is_empty() && fields.all(is_valid);
-        drop(fields);
-        is_valid.then_some(self)
+        let layouts = self.groups.iter().concat_map(|group| &group.layouts);
+        let has_valid_fields = layouts.concat_map(|layout| &layout.fields).all(is_valid);
+        (has_valid_fields && !self.groups.is_empty()).then_some(self)
     }
 }
 
