@@ -145,14 +145,6 @@ pub use typed::{WatchEvent, Watcher};
 #[cfg(feature = "server")]
 use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 
-#[cfg(all(feature = "server", target_os = "linux"))]
-#[doc(hidden)]
-impl aidb_cluster::internal::ServerConfig for server::config::Config {
-    fn node_settings(&self) -> &dyn membership::NodeSettings {
-        self
-    }
-}
-
 /// Compiles the examples in the README and the library manual as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -115,7 +115,7 @@ fn with_crate_paths(line: &str) -> String {
 /// simulator.
 fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     let module = in_crate(&source.path).split(['/', '.']).next().unwrap_or_default();
-    if ["bin", "internal", "lib", "path_aliases", "precompiled"].contains(&module) {
+    if ["bin", "internal", "lib", "precompiled"].contains(&module) {
         return Vec::new();
     }
     let Some(layer) = layers.iter().find(|layer| layer.module == module) else {
@@ -158,10 +158,10 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "server", rows, |_| "commands")
 }
 
-/// A command module may use only those in the `rows` above its own. Compatibility aliases are exempt.
+/// A command module may use only those in the `rows` above its own.
 fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/redis/command/");
-    if path == "mod.rs" || path.contains("test") || path.ends_with("aliases.rs") {
+    if path == "mod.rs" || path.contains("test") {
         return Vec::new();
     }
     // The root re-exports these names. Its other items depend on every layer.

@@ -4,7 +4,8 @@
 //! The parser targets reuse their databases across inputs, and stop early if the first command rejects the input.
 
 use aidb::command::bloom::format::Chain;
-use aidb::command::db::{Executed, find_command};
+use aidb::command::db::Executed;
+use aidb::command::find_command;
 use aidb::command::json::format::Link;
 use aidb::command::replica::{StreamApplier, Target};
 use aidb::command::{Context, Databases, MemoryStore, Plan};

@@ -109,12 +109,6 @@ mod shrinker;
 #[cfg(test)]
 mod tests;
 
-/// The previous name of [`test_scale`].
-#[doc(hidden)]
-pub mod dose {
-    pub use crate::test_scale::{is_whole, sampled as spread, scaled as dose};
-}
-
 pub use api::history;
 #[cfg(feature = "axum")]
 pub use api::http;

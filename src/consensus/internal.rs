@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[cfg(feature = "replicated")]
-pub use crate::{membership::aliases::ServerConfig, replicated::typed::format as typed_format};
+pub use crate::replicated::typed::format as typed_format;
 
 /// The knobs of each layer.
 pub const KNOBS: &[&[aidb_engine::internal::KnobSpec]] = &[

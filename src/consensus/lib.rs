@@ -13,8 +13,6 @@ pub mod internal;
 #[doc(hidden)]
 pub mod membership;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-mod path_aliases;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
 #[doc(hidden)]
 pub mod raft;
 #[cfg(all(feature = "replicated", target_os = "linux"))]

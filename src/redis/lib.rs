@@ -9,7 +9,6 @@
 pub mod command;
 #[doc(hidden)]
 pub mod internal;
-mod path_aliases;
 pub mod persistence;
 #[doc(hidden)]
 pub mod replication;

@@ -134,11 +134,6 @@ pub type Links = crate::membership::bus::link::Links<HostEnv>;
 #[doc(hidden)]
 pub type PeerIdentities = crate::membership::bus::peer_ids::PeerIdentities<HostEnv>;
 
-/// Aliases kept for compatibility with the first release.
-#[cfg(target_os = "linux")]
-#[doc(hidden)]
-pub use self::{NodeList as Members, PeerIdentities as Known};
-
 /// Lists the commands and subcommands that a request can call, for the simulator.
 #[doc(hidden)]
 pub fn command_specs() -> Vec<&'static crate::command::registry::Spec> {

@@ -66,7 +66,7 @@ impl Acknowledged {
 
     /// Records an outgoing message if it acknowledges a leader.
     pub fn sends(&self, group: GroupId, message: &Message) {
-        if matches!(message.kind, MessageKind::Appended | MessageKind::HeartbeatHeard) {
+        if matches!(message.kind, MessageKind::AppendEntriesReply | MessageKind::HeartbeatReply) {
             let last = self.at(ReplicaId(message.from.0).node().0, group.0 as usize - 1, message.term);
             last.store(message.term << TIME_BITS | self.tick(), Ordering::Relaxed);
         }
@@ -156,7 +156,7 @@ mod tests {
         let acknowledged = Acknowledged::new(5, 2);
         let group = GroupId(2);
         let ack = |from, term| {
-            acknowledged.sends(group, &Message::new(MessageKind::HeartbeatHeard, NodeId(from), NodeId(1), term));
+            acknowledged.sends(group, &Message::new(MessageKind::HeartbeatReply, NodeId(from), NodeId(1), term));
         };
         let proves = |term, since| acknowledged.proves(1, (NodeId(1), term), since, &[1, 2, 3, 4, 5]).is_ok();
         ack(2, 4);

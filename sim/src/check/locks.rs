@@ -233,14 +233,6 @@ fn in_wait_cycle(txn_id: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
     false
 }
 
-/// Aliases for the names used in the first release.
-#[doc(hidden)]
-impl Locks {
-    pub fn let_go(&mut self, txn_id: u64, now: Time) {
-        self.release(txn_id, now);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

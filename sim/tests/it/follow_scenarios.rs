@@ -3,8 +3,8 @@
 
 use super::support::{fail_everywhere, power_fails, small};
 use aidb::base::Result;
-use aidb::command::db::{Follower, find_command};
-use aidb::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan};
+use aidb::command::db::Follower;
+use aidb::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan, find_command};
 use aidb::lsm::Engine;
 use aidb::persistence::append_only::format::{Found, parse, put_command};
 use aidb::replication::ReplicationId;

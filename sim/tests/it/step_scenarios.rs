@@ -3,7 +3,7 @@
 
 use super::support::{fail_everywhere, power_fails, run_with_state, small, with_planted_bug, write_fails};
 use aidb::base::Result;
-use aidb::command::db::find_command;
+use aidb::command::find_command;
 use aidb::command::store::{Position, Walk};
 use aidb::command::{Context, Databases, EngineStore, HAS_HANDLER_BUGS, MemoryStore, Plan, STEP_PLANTED_BUGS, Store};
 use aidb::env::{Env, StdEnv};

@@ -2,8 +2,9 @@
 
 use aidb::ReadOnly;
 use aidb::command::Failure;
+use aidb::command::db::DatabaseSnapshot;
 use aidb::command::db::format::LAYOUT_KEY;
-use aidb::command::db::{DatabaseSnapshot, find_command};
+use aidb::command::find_command;
 use aidb::command::format::Kind;
 use aidb::command::store::StoppedEngine;
 use aidb::env::{Env, StdEnv};

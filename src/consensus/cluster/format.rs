@@ -38,13 +38,6 @@ use super::cut::CutId;
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::raft::{EntryId, Generation, Members, ReplicaId};
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::{
-    CUT as MOMENT, GENERATION_BYTES as LIFE_BYTES, decode_cut as decode_moment, encode_cut as encode_moment,
-    generation_of as life_of,
-};
-
 const VERSION: u8 = 1;
 /// Length of the generation prefix that precedes the store key in an engine key.
 pub const GENERATION_BYTES: usize = size_of::<u32>();

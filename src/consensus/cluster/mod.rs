@@ -33,7 +33,6 @@
 //! Nodes join and leave online, as described in [`raft`](crate::raft). The cluster [`metadata`] records which nodes
 //! host each group.
 
-mod aliases;
 mod apply;
 mod bootstrap;
 pub mod bus;
@@ -61,8 +60,6 @@ mod tests;
 #[cfg(feature = "replicated")]
 pub(crate) mod unquarantine;
 
-#[doc(hidden)]
-pub use aliases::{Founding, moment, roster};
 pub use bootstrap::Bootstrap;
 #[cfg(feature = "databases")]
 pub use databases::Latest;

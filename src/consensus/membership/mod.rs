@@ -48,8 +48,6 @@ pub use {
 #[cfg(target_os = "linux")]
 pub mod addresses;
 #[cfg(target_os = "linux")]
-pub(crate) mod aliases;
-#[cfg(target_os = "linux")]
 pub mod bus;
 #[cfg(target_os = "linux")]
 pub mod changes;

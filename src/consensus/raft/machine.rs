@@ -6,12 +6,6 @@ use crate::base::{Error, Result};
 use ::bytes::Bytes;
 use std::sync::Arc;
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::{
-    Confirmation as Fate, LeaderTerm as Lead, OnConfirmed as Answer, SnapshotReader as Held, not_leader as lost,
-};
-
 /// A term in which this node is the leader. Each term has at most one leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaderTerm(pub u64);

@@ -18,10 +18,6 @@ use crate::base::coding::{Decoder, put_u64};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::TargetMembership as Wish;
-
 /// A voter. During joint consensus, an incoming voter.
 const VOTER: u8 = 1;
 /// A learner, which receives all data but does not vote.

@@ -59,7 +59,6 @@
 //! has contacted all the others. After that, it must join as a new node. A node restored from a stale copy of its
 //! directory must not participate, and the transport rejects it using [`Node::identity`].
 
-mod aliases;
 mod bootstrap;
 mod convert;
 mod core;
@@ -97,13 +96,3 @@ pub use pin::LeadPin;
 pub use planted::{MARKS, PLANTED_BUGS};
 pub use stopped::{StoppedGroup, StoppedLog};
 pub use types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
-
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::{
-    bootstrap::bootstrap as found,
-    machine::{Answer, Fate, Held, Lead, lost},
-    members::Wish,
-    node::Member,
-    types::{Life, Mark},
-};

@@ -56,10 +56,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::NodeConfig as Member;
-
 /// The raft-rs tick interval. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
 /// How often a node that is stopping, or was asked to transfer leadership, checks whether a group is still pinned.

@@ -3,10 +3,6 @@
 use crate::env::NodeId;
 use ::bytes::Bytes;
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::{EntryId as Mark, Generation as Life};
-
 /// Identifies a Raft group, a set of replicas on different nodes that share one log. Numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId(pub u32);

@@ -150,15 +150,8 @@ impl Cluster {
     /// The first node in the list reads the backup without modifying it. The others ignore this setting and replicate
     /// from that node. It has no effect once that node has data, so omit it if you replace its disk. Keys with a TTL
     /// keep their deadlines.
-    #[doc(alias = "founded_on")]
     pub fn bootstrap_from(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }
-    }
-
-    /// Compatibility alias for [`bootstrap_from`](Self::bootstrap_from).
-    #[doc(hidden)]
-    pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
-        self.bootstrap_from(backup)
     }
 
     /// Recovers from permanent quorum loss by re-creating the cluster from this node's data. Start all other listed

@@ -177,7 +177,6 @@ impl Replicated {
     ///
     /// # Errors
     /// Fails if `dir` already contains a cluster node, or for the same reasons as [`open`](Self::open).
-    #[doc(alias = "found")]
     pub fn bootstrap(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
         let node = node_dir::<StdEnv>(dir.as_ref());
         if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
@@ -196,12 +195,6 @@ impl Replicated {
             return Err(Error::new(crate::ErrorKind::Io, message));
         }
         Ok(())
-    }
-
-    /// Compatibility alias for [`bootstrap`](Self::bootstrap).
-    #[doc(hidden)]
-    pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
-        Self::bootstrap(dir, cluster, options)
     }
 }
 
@@ -530,15 +523,8 @@ impl<P: Platform> Replicated<P> {
     ///
     /// # Errors
     /// Fails if the cluster has no other node, or if none takes over within the [timeout](Cluster::timeout).
-    #[doc(alias = "hand_over")]
     pub fn transfer_leadership(&self) -> Result<()> {
         self.calls.transfer_leadership().wait()
-    }
-
-    /// Compatibility alias for [`transfer_leadership`](Self::transfer_leadership).
-    #[doc(hidden)]
-    pub fn hand_over(&self) -> Result<()> {
-        self.transfer_leadership()
     }
 
     /// Removes the node with this address from the cluster. If it is running, it is drained first, and its calls fail

@@ -16,7 +16,6 @@
 //!
 //! Rules R1 to R11, cited in these files, are defined in the `log` module.
 
-mod aliases;
 pub mod archive;
 #[cfg(test)]
 mod crypt_tests;
@@ -50,6 +49,3 @@ pub use crate::log::{
     Damage, Distribution, FlushCause, FlushControllerMetrics, KeyRing, LogError, LogStats, Lsn, RecoveryReport,
     VerifyReport, Visibility,
 };
-
-#[doc(hidden)]
-pub use aliases::*;

@@ -6,10 +6,6 @@
 
 use std::fmt::{Display, Write};
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::MetricKind as Kind;
-
 /// Builds a Prometheus text exposition, one metric family at a time.
 #[derive(Clone, Debug)]
 pub struct Exposition {

@@ -1,8 +1,7 @@
 //! The `tracing` macros for the crates below `aidb`.
 //!
 //! Applications filter events by public module path, as in `aidb::lsm=debug`, but `tracing` would use the name of the
-//! crate that holds the code. These macros replace that name with `aidb`. A module that has moved since a release passes
-//! its old path as `target:`.
+//! crate that holds the code. These macros replace that name with `aidb`.
 
 pub use crate::{
     log_debug as debug, log_debug_span as debug_span, log_error as error, log_info as info, log_warn as warn,
@@ -32,9 +31,6 @@ pub const fn target<const LEN: usize>(module_path: &str) -> [u8; LEN] {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! log_with_target {
-    ($macro:ident, target: $target:literal, $($arguments:tt)+) => {
-        $crate::internal::logging::tracing::$macro!(target: $target, $($arguments)+)
-    };
     ($macro:ident, $($arguments:tt)+) => {{
         const LEN: usize = $crate::internal::logging::target_len(module_path!());
         const BYTES: [u8; LEN] = $crate::internal::logging::target(module_path!());

@@ -74,10 +74,6 @@ use ::std::io;
 use ::std::path::Path;
 use ::std::time::Duration;
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use wait_hook::{WaitHook as Aside, set_wait_hook as before_waiting};
-
 /// Provides clocks, files, threads, locks and randomness. Clones are cheap and refer to the same environment.
 pub trait Env: Clone + Send + Sync + 'static {
     /// The lock behind [`Mutex`].

@@ -599,14 +599,6 @@ pub fn may_be_frame(bytes: &[u8]) -> bool {
     }
 }
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-impl SegmentHeader {
-    pub fn place(&self, lsn: u64) -> FrameLocation {
-        self.location(lsn)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -116,10 +116,6 @@ pub use self::{
     versions::db_iter,
 };
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::{db_iter as iterator, internal_iterator as iter};
-
 #[doc(hidden)]
 pub use self::probes::{
     BEHIND_PLANTED_BUGS, BOUND_PLANTED_BUGS, FILTER_PLANTED_BUGS, FULL_PLANTED_BUGS, INGEST_PLANTED_BUGS, MARKS,

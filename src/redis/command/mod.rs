@@ -54,10 +54,6 @@ use registry::{Registry, Spec};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::{CommandFn as Run, member_table as hashed};
-
 /// The result of a command: either its reply is written, or it failed without a reply.
 pub type Outcome = Result<(), Failure>;
 

@@ -31,7 +31,3 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 pub use append_only::{AofSyncPolicy, AofWriter, load_aof};
 pub use config::PersistenceConfig;
 pub use rdb::{DatabaseData, load_rdb, save_rdb};
-
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use {crate::path_aliases::psync, append_only as aof};

@@ -15,10 +15,6 @@
 use super::rdb::module::{Field, ModuleHead};
 use crate::base::Error;
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::{PieceError as Refusal, PieceResult as Taken};
-
 /// The type of a value.
 #[expect(missing_docs, reason = "each is the type of that name")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

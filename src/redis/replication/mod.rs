@@ -13,7 +13,6 @@
 //! **Offsets** count stream bytes, as in Redis: a dataset *at* offset 90 reflects the commands in the first 90 bytes,
 //! and a replica at that offset requests byte 91 next.
 
-mod aliases;
 pub mod annotation;
 mod backlog;
 pub mod disk;
@@ -23,8 +22,6 @@ pub mod position;
 pub mod psync;
 pub mod stream;
 
-#[doc(hidden)]
-pub use aliases::{Remark, RemarkedPlace, place, remark};
 pub use annotation::{AnnotatedPosition, Annotation};
 pub use disk::DiskBacklog;
 pub use framing::StreamCommand;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::aof::archive::{ObjectSource, PutOutcome};
-use crate::command::db::find_command;
+use crate::command::find_command;
 use crate::command::store::Store;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan, dump};
 use crate::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};

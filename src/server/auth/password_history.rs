@@ -170,7 +170,6 @@ impl HistoryFile {
             )),
             (_, Some(why)) => {
                 tracing::warn!(
-                    target: "aidb::server::storage::password_history",
                     %path,
                     error = %why,
                     "cannot read the password history; starting a new one"
@@ -237,7 +236,6 @@ impl HistoryFile {
         match written {
             Ok(()) => self.written = Some(record.clone()),
             Err(error) => tracing::warn!(
-                target: "aidb::server::storage::password_history",
                 path = %self.path.display(),
                 %error,
                 "cannot write the password history; the next start may miss a password change"

@@ -42,10 +42,6 @@ use crate::resp::Protocol;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::host::{HostEnv, Mutex};
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::ClientInfo as Notes;
-
 /// Session state that is visible to other sessions.
 #[derive(Clone, Debug, Default)]
 pub struct ClientInfo {

@@ -508,7 +508,6 @@ impl Session {
     #[cold]
     fn break_off(&mut self, error: &Error) {
         tracing::warn!(
-            target: "aidb::server::session::streaming",
             client = %self.state.client.id, %error, "client closed: cannot read the rest of its reply"
         );
         self.state.out.truncate(0);

@@ -179,7 +179,6 @@ impl Session {
         let client = &self.state.client;
         let pool = &self.server.pressure.pool;
         tracing::warn!(
-            target: "aidb::server::session::memory",
             client = %client.id,
             address = %client.peer,
             %needed_bytes,

@@ -25,7 +25,7 @@ use crate::command::eviction::MaxMemory;
 use crate::command::registry::WHOLE;
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
-use crate::command::string::format::PIECE_BYTES;
+use crate::command::string::format::CHUNK_BYTES;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, take_device_reads};
 use crate::lsm::set_aside::SetAside;
@@ -94,7 +94,7 @@ impl Backend {
             EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(HostEnv, config)?))),
         };
         if let Some(store) = &engine {
-            store.engine().separate_chunks(PIECE_BYTES);
+            store.engine().separate_chunks(CHUNK_BYTES);
         }
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),

@@ -3,7 +3,7 @@
 use super::golden::same_as;
 use super::{corpus, rewriting};
 use aidb::WriteBatch;
-use aidb::command::db::find_command;
+use aidb::command::find_command;
 use aidb::command::format::Zone;
 use aidb::command::{Context, Databases, MemoryStore, Plan};
 use aidb::env::StdEnv;

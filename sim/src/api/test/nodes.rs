@@ -76,16 +76,9 @@ pub struct NodesTest {
 
 impl NodesTest {
     /// Sets how much simulated time the nodes have to finish after the last fault. The default is one minute.
-    #[doc(alias = "patience")]
     pub fn completion_timeout(mut self, timeout: Duration) -> NodesTest {
         self.timeout = timeout;
         self
-    }
-
-    /// Compatibility alias for [`completion_timeout`](Self::completion_timeout).
-    #[doc(hidden)]
-    pub fn patience(self, timeout: Duration) -> NodesTest {
-        self.completion_timeout(timeout)
     }
 
     /// For each seed, runs `program` on every node until all are done, and then calls `check` with each node's

@@ -106,7 +106,7 @@ impl Effect<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb::command::db::find_command;
+    use aidb::command::find_command;
 
     /// The value and expiry time of key `k`.
     type State = Option<(&'static str, Option<u64>)>;

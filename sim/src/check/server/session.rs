@@ -15,7 +15,7 @@ use super::{
 };
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
-use aidb::command::db::find_command;
+use aidb::command::find_command;
 use aidb::command::registry::{BLOCKING, REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 

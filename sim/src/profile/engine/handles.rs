@@ -17,7 +17,7 @@ use crate::check::value::KeyId;
 use aidb::async_db::AsyncSnapshot;
 use aidb::env::Env;
 use aidb::lsm::{CompactionPause, Cursor};
-use aidb::{Engine, ErrorKind, ReadOnly, Result, Snapshot, Transaction, TransactionOptions, WriteBatch};
+use aidb::{Engine, ReadOnly, Result, Snapshot, Transaction, TransactionOptions};
 use std::cell::RefCell;
 use std::ops::Range;
 use std::time::Duration;
@@ -158,9 +158,6 @@ impl Caller<'_> {
             self.shared.saw(view, [Sight { start: 0, end: self.keys().count(), found: content.into_iter().collect() }]);
         }
 
-        let writes = [instance.put("", ""), instance.delete(""), instance.write(WriteBatch::new()).map(drop)];
-        let is_rejected = |write: Result<()>| write.is_err_and(|error| *error.kind() == ErrorKind::ReadOnly);
-        self.shared.expect("a read-only instance rejects writes", writes.map(is_rejected), [true; 3]);
         if self.id.is_multiple_of(4) {
             let listed = instance.tables()?.len() as u64;
             self.shared.expect("ReadOnly::tables", listed <= instance.statistics().sstable_count, true);

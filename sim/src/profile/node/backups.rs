@@ -19,7 +19,7 @@ use crate::check::evidence::Time;
 use crate::check::server::{CheckResult, read_content};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::{Harness, SimEnv};
-use aidb::command::db::find_command;
+use aidb::command::find_command;
 use aidb::command::refusals::UNREADY_BY_MAXMEMORY;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
 use aidb::env::{Disk, Env, write_file_atomic};

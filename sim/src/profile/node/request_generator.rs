@@ -232,7 +232,7 @@ impl RequestGenerator {
     /// Picks one of the request's keys at random.
     pub(super) fn key_in(&mut self, request: &str) -> Option<String> {
         let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
-        let (_, spec) = aidb::command::db::find_command(&words)?;
+        let (_, spec) = aidb::command::find_command(&words)?;
         let mut keys = Vec::new();
         spec.key_positions(&words, &mut |at| keys.push(words[at]));
 

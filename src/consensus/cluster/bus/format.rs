@@ -74,10 +74,6 @@ use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::collections::BTreeMap;
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use self::{decode_published as decode_news, encode_published as encode_news};
-
 /// Size of a frame header.
 pub const FRAME_HEAD_BYTES: usize = 16;
 /// Maximum size of a frame body.

@@ -58,10 +58,6 @@ use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
 
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-pub use crate::path_aliases::frames::*;
-
 /// The message type. Discriminants match the `raft` crate's, where it has the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageKind {
@@ -114,24 +110,6 @@ impl MessageKind {
         MessageKind::RecoveryRequest,
         MessageKind::RecoveryReply,
     ];
-}
-
-/// Aliases for names used in the first release.
-#[doc(hidden)]
-#[expect(non_upper_case_globals, reason = "applications use these constants like enum variants")]
-impl MessageKind {
-    pub const Append: MessageKind = MessageKind::AppendEntries;
-    pub const Appended: MessageKind = MessageKind::AppendEntriesReply;
-    pub const Vote: MessageKind = MessageKind::RequestVote;
-    pub const Voted: MessageKind = MessageKind::RequestVoteReply;
-    pub const HeartbeatHeard: MessageKind = MessageKind::HeartbeatReply;
-    pub const PreVoted: MessageKind = MessageKind::PreVoteReply;
-    pub const Stand: MessageKind = MessageKind::TimeoutNow;
-    pub const Offer: MessageKind = MessageKind::InstallSnapshot;
-    pub const Pull: MessageKind = MessageKind::FetchSnapshot;
-    pub const Chunk: MessageKind = MessageKind::SnapshotChunk;
-    pub const Greet: MessageKind = MessageKind::RecoveryRequest;
-    pub const Greeted: MessageKind = MessageKind::RecoveryReply;
 }
 
 /// A Raft message between nodes. In addition to `kind`, `from`, `to` and `term`, each kind uses these fields:

@@ -434,16 +434,9 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a [`transfer_leadership`](Replicated::transfer_leadership).
-    #[doc(alias = "hand_over")]
     pub fn transfer_leadership(&self) -> Call<(), P> {
         let time = self.time.unwrap_or(self.shared.cluster.timeout);
         self.spawn_on_node("hand-over", |node| async move { node.hand_over(time).await })
-    }
-
-    /// Compatibility alias for [`transfer_leadership`](Self::transfer_leadership).
-    #[doc(hidden)]
-    pub fn hand_over(&self) -> Call<(), P> {
-        self.transfer_leadership()
     }
 
     /// Starts a [`forget`](Replicated::forget).

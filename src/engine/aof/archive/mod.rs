@@ -49,12 +49,6 @@ use crate::base::Result;
 use std::fmt::Debug;
 use std::ops::Range;
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::ArchiveId as Place;
-#[doc(hidden)]
-pub use reconcile as rebuild;
-
 /// The outcome of a conditional put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutOutcome {

@@ -34,10 +34,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::RemoteSegments as Remote;
-
 /// The state of open segments.
 struct OpenSegments<E: Env> {
     images: SortedMap<u64, Weak<Image<E>>>,

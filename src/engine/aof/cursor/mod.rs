@@ -43,10 +43,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::CursorStart as From;
-
 /// Maximum number of consecutive retries when a segment is moved or dropped during a read.
 const RETRIES_MAX: u32 = 3;
 

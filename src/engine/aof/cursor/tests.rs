@@ -403,7 +403,7 @@ fn empty_segments_can_be_dropped_during_a_read() {
         let mut model = Model::new();
         model.append(0, &[b"one".to_vec()]);
         model.sync();
-        let mut cursor = model.cursor(From::First);
+        let mut cursor = model.cursor(CursorStart::First);
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, 1);
         model.log.seal().unwrap();
         let meta = Append { kind: FrameKind::Meta, count: 0, first_id: None, tag: 0, parts: &[b"no record"] };

@@ -52,10 +52,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::ManifestSource as States;
-
 /// A new snapshot is written once the commits since the last one reach this multiple of its size.
 const GROWTH_MAX: u64 = 4;
 

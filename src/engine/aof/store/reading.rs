@@ -24,12 +24,12 @@ impl<E: Env> Aof<E> {
     ///
     /// ```
     /// # use aidb_engine as aidb;
-    /// use aidb::aof::{Aof, AofConfig, From, Until};
+    /// use aidb::aof::{Aof, AofConfig, CursorStart, Until};
     /// use aidb::env::StdEnv;
     /// # let dir = tempfile::tempdir()?;
     /// let (aof, _report) = Aof::open(StdEnv, dir.path(), AofConfig::default())?;
     /// aof.append_batch(&["first", "second", "third"])?.wait()?;
-    /// let mut cursor = aof.cursor(From::TailMinus(2))?.until(Until::Count(1));
+    /// let mut cursor = aof.cursor(CursorStart::TailMinus(2))?.until(Until::Count(1));
     /// while let Some(record) = cursor.next_ref() {
     ///     assert_eq!(record?.bytes, b"second");
     /// }

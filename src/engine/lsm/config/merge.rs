@@ -91,11 +91,7 @@ impl Eq for dyn MergeOperator {}
 /// Calls application code, treating a panic as `None`.
 pub(in crate::lsm) fn catch_callback_panic<T>(callback_name: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
-        logging::warn!(
-            target: "aidb::lsm::parts::merge",
-            operator = callback_name,
-            "a user-supplied callback panicked"
-        );
+        logging::warn!(operator = callback_name, "a user-supplied callback panicked");
         None
     })
 }

@@ -148,7 +148,7 @@ impl CorruptionFlag {
         self.first_error.get_or_init(|| error);
         if !self.is_set.swap(true, Ordering::AcqRel) {
             self.state.flagged_files.fetch_add(1, Ordering::AcqRel);
-            logging::error!(target: "aidb::lsm::parts::corruption", error = %reported, "failed to read a data file");
+            logging::error!(error = %reported, "failed to read a data file");
         }
         reported
     }

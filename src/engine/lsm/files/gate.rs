@@ -140,7 +140,6 @@ impl Gate {
                 gate.note_marked(need);
             } else {
                 logging::info!(
-                    target: "aidb::lsm::parts::gate",
                     dir = %dir.display(),
                     release = %need.release,
                     "removing the format marker to allow a downgrade"
@@ -227,7 +226,6 @@ pub fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {
         Err(error) if error.is_transient() => {
             logging::warn!(
-                target: "aidb::lsm::parts::gate",
                 %error,
                 "failed to write the format marker, so older releases are not locked out yet"
             );

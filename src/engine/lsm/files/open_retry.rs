@@ -55,7 +55,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
         }
 
         if waited.is_zero() {
-            logging::warn!(target: "aidb::lsm::parts::open_retry", %error, "failed to open the database; retrying");
+            logging::warn!(%error, "failed to open the database; retrying");
         }
         if let Ok(file) = env.disk().open(path, OpenMode::Read) {
             evict_around(&file, 0..file.len().unwrap_or(0));

@@ -47,17 +47,10 @@ impl DamagedTable {
 impl<E: Env> Engine<E> {
     /// Lists the corruption found so far by reads, compactions and the [scrub](crate::Options::scrub_every), as one
     /// error per live file. Does no I/O.
-    #[doc(alias = "damage")]
     pub fn corruption_errors(&self) -> Vec<Error> {
         let core = self.core();
         let files = DataFile::damaged(core).into_iter().filter_map(|file| file.corruption().get().cloned());
         files.chain(core.log.damage().map(|(_, error)| error)).collect()
-    }
-
-    /// Compatibility alias for [`corruption_errors`](Self::corruption_errors).
-    #[doc(hidden)]
-    pub fn damage(&self) -> Vec<Error> {
-        self.corruption_errors()
     }
 
     /// Returns the state of the [scrub](crate::Options::scrub_every).

@@ -41,9 +41,6 @@ fn read_only_view_is_unchanged_until_refreshed() {
     let table_bytes = |view: &ReadOnly| view.tables().unwrap().iter().map(|(_, table)| table.file_bytes).sum::<u64>();
     assert_eq!(view.statistics().table_bytes(), table_bytes(&view) + table_bytes(&view.keyspace("events").unwrap()));
     assert_eq!(view.statistics().keyspaces, 1);
-    for result in [view.put("k", "v"), view.delete("k"), view.write(WriteBatch::new()).map(|_| ())] {
-        assert_eq!(result.unwrap_err().kind(), &ErrorKind::ReadOnly);
-    }
 }
 
 #[test]

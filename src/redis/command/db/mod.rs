@@ -59,7 +59,6 @@
 //! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch
 //! writes at most 2 GiB.
 
-mod aliases;
 mod batch;
 mod facade;
 pub(super) mod features;
@@ -78,8 +77,6 @@ pub use self::replication::propagator::ReplicaCopy;
 pub use self::replication::snapshot::{DatabaseSnapshot, VisitKeyOf};
 pub use super::model::failure::EmptyReply;
 pub(super) use super::model::failure::damaged;
-#[doc(hidden)]
-pub use aliases::find_command;
 pub use batch::changes::{Called, Change, Class, Message, Notice};
 pub use batch::commit::{Commit, CommitFailure};
 pub use batch::ctx::Ctx;
@@ -158,19 +155,6 @@ use std::any::Any;
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::{
-    EmptyReply as Empty,
-    batch::Executed as Came,
-    batch::overlay::UndoPoint as Mark,
-    locks::blocked::{BlockOptions as Terms, BlockedClient as Waiter, ReplyCallback as Deliver},
-    locks::locking::KeyLocks as Held,
-    locks::watchers::{WatchFlag as Watch, WatchedKey as Watched},
-    replication::snapshot::DatabaseSnapshot as Moment,
-    upkeep::maxmemory::Eviction as Made,
-};
 
 /// A command's inputs other than the data and its arguments. They are identical wherever the command is applied.
 #[derive(Clone, Copy, Debug, Default)]

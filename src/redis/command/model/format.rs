@@ -373,14 +373,6 @@ pub fn element_range(epoch: u32, id: u64) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-impl Header {
-    pub fn placed(self) -> Header {
-        self.with_payload_offset()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

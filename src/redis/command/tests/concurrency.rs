@@ -1,7 +1,8 @@
 //! Tests that concurrent batches are serializable.
 
 use super::*;
-use crate::command::db::{Ticket, find_command};
+use crate::command::db::Ticket;
+use crate::command::find_command;
 use crate::command::model::eviction;
 use crate::command::registry::{Keys, REACHES, Registry};
 use crate::command::{Command, Ctx, Failure, Outcome, db, registry};

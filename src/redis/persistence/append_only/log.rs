@@ -708,15 +708,3 @@ fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Res
     });
     write_file_atomic(disk, &path, &bytes).map_err(failed)
 }
-
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-impl<E: Env> CommandLog<E> {
-    pub fn append_remarks(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
-        self.append_annotations(annotate)
-    }
-
-    pub fn defer_remarks(&self, annotate: impl FnOnce(&mut Vec<u8>)) {
-        self.defer_annotations(annotate);
-    }
-}

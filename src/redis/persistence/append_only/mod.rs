@@ -35,7 +35,3 @@ pub use log::LACKS_LOADED_DATA;
 pub use log::{CommandLog, LoggedCommand, Prepared, Switched};
 pub use read::{Reader, Step};
 pub use writer::{AofSyncPolicy, AofWriter, load_aof, load_aof_in};
-
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::{load::LogPaths as Place, log::LoggedCommand as Entry};

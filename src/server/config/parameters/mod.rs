@@ -12,10 +12,6 @@ pub(crate) use suggestions::{nearest, unknown};
 use super::setting;
 use crate::server::error::{ServerError, failure};
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::SettingKind as Kind;
-
 /// The kind of values that a parameter accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingKind {

@@ -103,11 +103,6 @@ impl AnyMemtable {
         }
     }
 
-    #[doc(hidden)]
-    pub fn expect(&self, key: &[u8]) {
-        self.prefetch(key);
-    }
-
     /// Like [`prefetch`](Self::prefetch), but takes several keys and also prefetches the nodes on their search paths.
     pub(in crate::lsm) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Entries::Wide(table) = &self.entries {

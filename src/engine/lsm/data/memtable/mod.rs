@@ -47,11 +47,6 @@ pub trait Memtable: Send + Sync + 'static {
     /// Prefetches the memory that an upcoming [`insert`](Self::insert) of `key` will touch.
     fn prefetch(&self, _key: &[u8]) {}
 
-    #[doc(hidden)]
-    fn expect(&self, key: &[u8]) {
-        self.prefetch(key);
-    }
-
     /// Adds an entry.
     ///
     /// # Panics

@@ -223,10 +223,6 @@ pub struct BlockHandle {
     pub bytes: u64,
 }
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::BlockHandle as Handle;
-
 impl BlockHandle {
     /// Returns the exclusive end offset.
     #[inline]

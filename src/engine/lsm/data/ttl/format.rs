@@ -17,10 +17,6 @@
 use crate::base::coding::get_u64;
 use std::time::Duration;
 
-/// Alias kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::with_time as with_moment;
-
 /// Size of the timestamp prefix.
 pub const EXPIRY_BYTES: usize = 8;
 const _: () = assert!(EXPIRY_BYTES == size_of::<u64>());

@@ -28,11 +28,9 @@ use crate::log::Lsn;
 use crate::log::view::ReadOnlyChain;
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::{Durability, Options};
-use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::integrity::IntegrityReport;
 use crate::lsm::core::recovery::{Found, Known, ManifestContents, Replayed};
 use crate::lsm::core::stats::{KeyStatistics, Statistics, pinned_bytes, sum_levels, sum_values};
-use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::manifest::{is_unchanged, read_current};
 use crate::lsm::data::table::{Table, TableInfo};
@@ -74,7 +72,6 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(20);
 /// assert_eq!(view.get("key")?.unwrap(), b"old");
 /// view.refresh()?;
 /// assert_eq!(view.get("key")?.unwrap(), b"new");
-/// assert_eq!(view.put("key", "mine").unwrap_err().kind(), &aidb::ErrorKind::ReadOnly);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct ReadOnly<E: Env = StdEnv> {
@@ -495,23 +492,6 @@ impl<E: Env> ReadOnly<E> {
             ..Statistics::default()
         }
         .summed()
-    }
-}
-
-/// Write methods, which always fail with [`ReadOnly`](ErrorKind::ReadOnly). Kept for compatibility with the first
-/// release.
-#[doc(hidden)]
-impl<E: Env> ReadOnly<E> {
-    pub fn write(&self, _batch: WriteBatch) -> Result<CommitInfo> {
-        Err(Error::read_only())
-    }
-
-    pub fn put(&self, _key: impl AsRef<[u8]>, _value: impl AsRef<[u8]>) -> Result<()> {
-        Err(Error::read_only())
-    }
-
-    pub fn delete(&self, _key: impl AsRef<[u8]>) -> Result<()> {
-        Err(Error::read_only())
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::command::Replayer;
-use crate::command::db::find_command;
+use crate::command::find_command;
 use crate::command::module_settings::{BloomDefaults, LeftOut};
 use crate::command::replica::{AnnouncedCopy, StreamApplier, Target, go_on, load_copy};
 use crate::persistence::append_only::Replay;

@@ -1,7 +1,8 @@
 //! Tests routing a replication stream to several slot groups.
 
 use super::*;
-use crate::command::db::{Common, Executed, Request, find_command};
+use crate::command::db::{Common, Executed, Request};
+use crate::command::find_command;
 use crate::command::model::slot::{part_of, slot, slots_of};
 use crate::command::testing::{called, execute, split};
 use crate::command::{Context, MemoryStore, Plan};

@@ -23,10 +23,6 @@
 //!
 //! Example: without elements, `HYLL 01 000000 0000000000000080 7fff`.
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::RegisterRun as Run;
-
 /// Number of registers.
 pub const REGISTERS: usize = 1 << 14;
 /// Length of the header before the registers.

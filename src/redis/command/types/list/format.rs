@@ -32,10 +32,6 @@ use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::packed;
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::ElementPosition as Place;
-
 const ELEMENTS: u8 = 1;
 const COUNTS: u8 = 2;
 

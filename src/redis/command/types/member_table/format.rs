@@ -30,10 +30,6 @@ use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Kind};
 use crate::command::types::{member, packed};
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::put_sort_key as put_place;
-
 /// Key tag for member entries.
 pub const MEMBERS: u8 = 1;
 /// Key tag for the field expiry index.

@@ -51,9 +51,7 @@ const CHUNKS: u8 = 1;
 /// Maximum length of a string stored inline in its record.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a regular (not wide) chunk.
-pub(in crate::command) const CHUNK_BYTES: usize = 4 << 10;
-/// The chunk size, under its released name.
-pub const PIECE_BYTES: usize = CHUNK_BYTES;
+pub const CHUNK_BYTES: usize = 4 << 10;
 /// How many chunk numbers a wide chunk spans.
 const WIDE: u32 = 8;
 /// Maximum size of a wide chunk, which is large enough to go to a blob file.

@@ -29,10 +29,6 @@ use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::member;
 use std::ops::Range;
 
-/// Aliases kept for compatibility with the first release.
-#[doc(hidden)]
-pub use self::sort_key as place;
-
 /// A sentinel that sorts before every sort key.
 pub(super) const FIRST: &[u8] = &[];
 /// A sentinel that sorts after every sort key. The last page ends here.

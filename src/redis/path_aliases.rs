@@ -1,4 +1,0 @@
-//! Aliases that keep the first release's paths working for items that moved to a higher layer. The lower layers
-//! re-export them but never use them.
-
-pub use crate::replication::psync;
