@@ -76,6 +76,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("sst_footer", table::footer),
     ("sst_table", table::table),
     ("typed_key", typed::key),
+    ("typed_shape", typed::shape),
     ("value_file", values::file),
     ("manifest", manifest::manifest),
     #[cfg(feature = "json")]

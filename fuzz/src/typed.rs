@@ -1,7 +1,10 @@
-//! The key encodings of typed maps.
+//! The key encodings and shape records of typed maps.
 
 use aidb::typed::format::decode_exact;
 use aidb::typed::{Key, KeyWriter};
+use aidb_engine::internal::MapFormats;
+use aidb_engine::internal::shape_format;
+use shape_format::StoredShapes;
 
 /// Decodes consecutive keys of several types. Each must encode to the bytes it came from, and sort as they do.
 pub fn key(input: &[u8]) {
@@ -24,5 +27,24 @@ fn check<K: Key + Ord>(mut input: &[u8]) {
             assert_eq!(key.cmp(other), bytes.cmp(other_bytes));
         }
         previous = Some((key, bytes));
+    }
+}
+
+/// Combines the shapes in both halves of `input`, as an import does. The result must be a valid record again.
+pub fn shape(input: &[u8]) {
+    let formats = |shapes| MapFormats { keys: "u32".into(), values: "postcard".into(), is_terminated: None, shapes };
+    let forms = |bytes: &[u8]| {
+        let current = StoredShapes { graph: Some(bytes.to_vec()), legacy: Vec::new() };
+        [current, StoredShapes { graph: None, legacy: vec![bytes.to_vec()] }].map(formats)
+    };
+
+    let (own, imported) = input.split_at(input.len() / 2);
+    for own in forms(own) {
+        for imported in forms(imported) {
+            let mut combined = own.clone();
+            if combined.accept("map", &imported).is_ok() {
+                combined.accept("map", &formats(StoredShapes::default())).expect("the record decodes");
+            }
+        }
     }
 }

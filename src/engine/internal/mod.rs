@@ -29,7 +29,8 @@ pub use crate::lsm::table_losses::{CorruptRange, TableLosses};
 pub use crate::typed::external::{ExternalMap, ExternalRecord};
 pub use crate::typed::map::MapSettings;
 pub use crate::typed::message::MessageCodec;
-pub use crate::typed::transfer::{MapFormats, MapImport, StoredShapes};
+pub use crate::typed::shape::{StoredShapes, format as shape_format};
+pub use crate::typed::transfer::{MapFormats, MapImport};
 pub use methods::*;
 
 /// The knobs of each layer.

@@ -48,7 +48,7 @@ mod scoped;
 mod sequence;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod serializer;
-mod shape;
+pub(crate) mod shape;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,7 @@
 //! What the `aidb` CLI needs to export and import a map without knowing its Rust types.
 
 use super::record::{self, EncodedShapes, MapRecord};
-use super::shape::Shape;
-pub use super::shape::StoredShapes;
+use super::shape::{Shape, StoredShapes};
 use super::upgrade::MapSwitch;
 use super::{Codec, Key, KeyWriter, Plain};
 use crate::base::{Error, Result};
@@ -98,7 +97,7 @@ fn combined_shape(own: Shape, source: Shape) -> Result<Option<Shape>, String> {
         (true, false) => source.check_agrees(&own).map(|()| None),
         // The rows have yet to be adopted, which then also checks the new ones.
         (false, true) => own.check_agrees(&source).map(|()| Some(source.into_approximate())),
-        (false, false) if own.is_empty() => Ok(Some(source)),
+        (false, false) if own.is_empty() && !source.is_empty() => Ok(Some(source)),
         (false, false) => source.check_agrees(&own).map(|()| None),
     }
 }

@@ -5,6 +5,9 @@
 use super::{FieldKind, Group, Layout, MAP_ENTRY, Shape};
 use crate::base::sorted_map::{SortedMap, SortedSet};
 
+/// An imported shape must not overflow the stack.
+const DEPTH_MAX: usize = 200;
+
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Rule {
     /// The new shape decodes every value of the old one.
@@ -19,12 +22,13 @@ pub(super) struct Comparison<'a> {
     rule: Rule,
     /// The old and new groups that have been compared with each other.
     pairs: SortedSet<(usize, usize)>,
+    depth: usize,
 }
 
 impl<'a> Comparison<'a> {
     /// Where `new` is approximate, only its first layout of each variant counts, unless that has a gap.
     pub(super) fn run(old: &'a Shape, new: &'a Shape, rule: Rule) -> Result<Comparison<'a>, String> {
-        let mut comparison = Comparison { old, new, rule, pairs: SortedSet::default() };
+        let mut comparison = Comparison { old, new, rule, pairs: SortedSet::default(), depth: 0 };
         comparison.groups(0, 0, "value").map(|()| comparison)
     }
 
@@ -35,6 +39,11 @@ impl<'a> Comparison<'a> {
     fn groups(&mut self, old: usize, new: usize, path: &str) -> Result<(), String> {
         if !self.pairs.insert((old, new)) {
             return Ok(());
+        }
+
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
         }
 
         let (old_group, new_group) = (&self.old.groups[old], &self.new.groups[new]);
@@ -51,6 +60,7 @@ impl<'a> Comparison<'a> {
             }
             self.layouts(old, new, &child_path(path, new.variant_names.first()))?;
         }
+        self.depth -= 1;
         Ok(())
     }
 

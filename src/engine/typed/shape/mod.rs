@@ -11,7 +11,7 @@
 //! **Tripped by** `map_shape_not_extended`.
 
 mod compare;
-mod format;
+pub mod format;
 #[cfg(feature = "postcard")]
 mod schema;
 #[cfg(all(test, feature = "postcard"))]
