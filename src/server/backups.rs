@@ -434,8 +434,10 @@ impl Backups {
     /// Compacts a standalone master's corrupt files away if no key needs their corrupt parts, and returns whether
     /// none is left. Otherwise it leaves them alone, because a compaction may lose the names of the affected keys.
     fn remove_unused_corruption(&self) -> bool {
-        let is_master = self.cluster.is_none() && !self.replication.follows();
-        let Some(engine) = self.backend.engine().filter(|_| is_master) else { return false };
+        if self.cluster.is_some() || self.replication.follows() {
+            return false;
+        }
+        let Some(engine) = self.backend.engine() else { return false };
         let keys = engine.table_losses().and_then(|losses| self.backend.databases().corrupt_keys(Some(&losses)));
         keys.is_ok_and(|keys| keys.is_empty())
             && engine.compact_corrupt_blob_files().is_ok()

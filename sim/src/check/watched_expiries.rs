@@ -29,7 +29,9 @@ impl<'a> WatchedExpiries<'a> {
             BTreeMap::from_iter(watch.range.clone().filter(|key| !is_read(key)).map(|key| (key, UNKNOWN)));
         for &(key, stamp) in watch.snapshot.iter().flat_map(|sight| &sight.found) {
             let may = fading.may_after_expiry(key, stamp);
-            if let Some((from, to)) = fading.expiry(key, stamp).filter(|_| may.absent) {
+            if may.absent
+                && let Some((from, to)) = fading.expiry(key, stamp)
+            {
                 pending.insert(key, (from, if may.there { u64::MAX } else { to }));
             }
         }

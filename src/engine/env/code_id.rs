@@ -1,6 +1,6 @@
 //! [`code_id`]: identifies functions of this process across its runs, by their files and their offsets in them.
 
-use crate::base::hash::hash64;
+use crate::base::hash::{hash64, scatter};
 use std::fs::File;
 use std::io::Read;
 
@@ -22,7 +22,7 @@ pub(super) fn code_id(functions: &[usize]) -> Option<u64> {
             id = hash_build(File::open(path).ok()?, id)?;
             last_path = path;
         }
-        id = hash64(&offset.to_le_bytes(), id);
+        id = scatter(id ^ offset);
     }
     Some(id)
 }

@@ -173,7 +173,8 @@ impl MapTypes {
     pub(super) fn open_read_only<E: Env>(&self, db: &ReadOnly<E>) -> Result<(Arc<MapContext>, ReadOnly<E>)> {
         self.validate()?;
         let rows = db.keyspace(&self.name)?;
-        let (name, id, version) = (&*self.name, rows.keyspace_id(), self.version());
+        let (name, id) = (&*self.name, rows.keyspace_id());
+        let version = self.version();
         match &db.keyspace(CATALOG_KEYSPACE) {
             Ok(catalog) => {
                 self.check_readable(&StoredMap { name, id, rows: &rows, catalog }, rows.recorded_version())?

@@ -230,7 +230,7 @@ impl AppendOnlyLog {
     /// Returns how far the log reaches, unless a job is running, which may be creating or closing it.
     pub(super) fn settled_end(&self) -> Option<LogEnd> {
         let work = self.work.lock();
-        let log = self.databases.command_log().filter(|_| !work.busy);
+        let log = if work.busy { None } else { self.databases.command_log() };
         drop(work);
         log.map(|log| log.end())
     }

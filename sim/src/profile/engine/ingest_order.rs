@@ -40,7 +40,7 @@ pub(super) fn unsorted(keys: &[KeyId], random: &mut Salted) -> Vec<KeyId> {
 /// Returns some of `keys` in ascending order up to the last one, and then a key that repeats or precedes that.
 pub(super) fn almost_ascending(keys: RangeInclusive<KeyId>, random: &mut Salted) -> Vec<KeyId> {
     let (first, last) = keys.into_inner();
-    let mut order = Vec::from_iter((first..last).filter(|_| random.one_in(2)));
+    let mut order = Vec::from_iter((first..last).filter(|_key| random.one_in(2)));
     let earlier = first + random.below(u64::from(last - first) + 1) as KeyId;
     order.extend([last, random.pick(&[last, earlier])]);
     order

@@ -9,7 +9,7 @@
 
 use super::entries::{IndexEntry, IndexSchema, compare};
 use crate::base::Result;
-use crate::base::hash::hash64;
+use crate::base::hash::scatter;
 use crate::base::panics::catch_panic;
 use crate::env::Env;
 use crate::lsm::{Cursor, Engine, Readable};
@@ -42,10 +42,11 @@ impl IndexSchema {
     pub(super) fn stamp<E: Env>(&self, db: &Engine<E>, ids: &[u32]) -> u64 {
         let code = self.code_id.get_or_init(|| {
             let functions = Vec::from_iter(self.specs.iter().map(|spec| spec.source.function));
-            db.env().code_id(&functions).map(|code| code ^ db.inherited_seq().0)
+            db.env().code_id(&functions).map(|code| scatter(code ^ db.inherited_seq().0))
         });
-        let add =
-            |stamp: u64, (id, is_verified): (&u32, bool)| hash64(&id.to_le_bytes(), stamp ^ u64::from(is_verified));
+        let add = |stamp: u64, (id, is_verified): (&u32, bool)| {
+            scatter(stamp ^ (u64::from(*id) << 1 | u64::from(is_verified)))
+        };
         code.map_or(NO_STAMP, |code| ids.iter().zip(self.specs.iter().map(|spec| spec.is_verified)).fold(code, add))
     }
 

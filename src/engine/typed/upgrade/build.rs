@@ -80,13 +80,16 @@ fn rebuild_maps<'a, E: Env>(
     loop {
         let flow = RowFlow::new(graph, (&plan.sources, &plan.edges), &moment, &read);
         let mut switch = MapSwitch::new(db);
-        let built = rebuilt.iter().try_for_each(|at| {
-            rebuild_map(&mut switch, &flow, *at, maps[*at].as_ref(), &plan.maps[*at])?;
+        let mut built = Ok(());
+        for at in &rebuilt {
+            built = rebuild_map(&mut switch, &flow, *at, maps[*at].as_ref(), &plan.maps[*at]);
+            if built.is_err() {
+                break;
+            }
             planted!(db.env(), "map_upgrade_commits_each_map" => if Some(at) != rebuilt.last() {
                 std::mem::replace(&mut switch, MapSwitch::new(db)).commit()?;
             });
-            Ok(())
-        });
+        }
         planted!(db.env(), "map_step_reads_other_run" => flow.must_restart.set(false));
         if !flow.must_restart.get() {
             return built.map(|()| switch);

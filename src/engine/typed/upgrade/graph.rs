@@ -13,7 +13,7 @@ use crate::typed::catalog::MapTypes;
 use crate::typed::open::MapRequest;
 
 /// The name and version of a definition.
-pub(super) type Node<'a> = (&'a str, u32);
+pub(super) type MapVersion<'a> = (&'a str, u32);
 
 /// A step, with the position of the declaration that has it.
 #[derive(Clone, Copy)]
@@ -23,11 +23,11 @@ pub(super) struct Edge<'a> {
 }
 
 impl<'a> Edge<'a> {
-    pub(super) fn from(self) -> Node<'a> {
+    pub(super) fn from(self) -> MapVersion<'a> {
         node(&self.step.from)
     }
 
-    pub(super) fn to(self) -> Node<'a> {
+    pub(super) fn to(self) -> MapVersion<'a> {
         node(&self.step.to)
     }
 
@@ -49,11 +49,11 @@ pub(super) struct StepGraph<'a> {
     pub(super) edges: Vec<Edge<'a>>,
 }
 
-pub(super) fn node(types: &MapTypes) -> Node<'_> {
+pub(super) fn node(types: &MapTypes) -> MapVersion<'_> {
     (&types.name, types.version())
 }
 
-fn invalid_step((name, version): Node<'_>, problem: &str) -> Error {
+fn invalid_step((name, version): MapVersion<'_>, problem: &str) -> Error {
     Error::invalid_argument(format_args!("the step from version {version} of map {name:?} {problem}"))
 }
 
@@ -103,7 +103,7 @@ impl<'a> StepGraph<'a> {
     /// A map may first fill another, and in a later release be merged into it.
     fn check_not_repeated(&self, edge: Edge<'a>) -> Result<()> {
         let to = edge.to();
-        let is_same_map = |other: Node<'a>| other.0 == to.0 && !self.are_separate_uses(other, to);
+        let is_same_map = |other: MapVersion<'a>| other.0 == to.0 && !self.are_separate_uses(other, to);
         let is_repeated =
             |other: &&Edge<'a>| other.to() == to || is_same_map(other.to()) && other.is_move() == edge.is_move();
         if self.edges_from(edge.from()).iter().filter(is_repeated).count() == 1 {
@@ -115,7 +115,7 @@ impl<'a> StepGraph<'a> {
     }
 
     /// `visited` is false for the definitions on the current path.
-    fn check_no_cycle(&self, from: Node<'a>, visited: &mut SortedMap<Node<'a>, bool>) -> Result<()> {
+    fn check_no_cycle(&self, from: MapVersion<'a>, visited: &mut SortedMap<MapVersion<'a>, bool>) -> Result<()> {
         match visited.get(&from) {
             Some(true) => return Ok(()),
             Some(false) => return Err(invalid_step(from, "leads back to that version")),
@@ -172,7 +172,7 @@ impl<'a> StepGraph<'a> {
         other_keys.map_or(Ok(()), |reader| misfit(&step.to.keys, &reader.keys, ""))
     }
 
-    fn leads_to(&self, from: Node<'a>, declaration: usize) -> bool {
+    fn leads_to(&self, from: MapVersion<'a>, declaration: usize) -> bool {
         self.declared_at(from) == Some(declaration)
             || self.edges_from(from).iter().any(|edge| self.leads_to(edge.to(), declaration))
     }
@@ -197,7 +197,7 @@ impl<'a> StepGraph<'a> {
         self.declarations.iter().concat_map(|declaration| &declaration.merges)
     }
 
-    pub(super) fn declared_at(&self, (name, version): Node<'a>) -> Option<usize> {
+    pub(super) fn declared_at(&self, (name, version): MapVersion<'a>) -> Option<usize> {
         self.position(name).filter(|at| self.declarations[*at].types.version() == version)
     }
 
@@ -205,44 +205,44 @@ impl<'a> StepGraph<'a> {
         self.positions.get(&name).copied()
     }
 
-    pub(super) fn edges_from(&self, from: Node<'a>) -> &[Edge<'a>] {
+    pub(super) fn edges_from(&self, from: MapVersion<'a>) -> &[Edge<'a>] {
         let rest = &self.edges[self.edges.partition_point(|edge| edge.from() < from)..];
         &rest[..rest.partition_point(|edge| edge.from() == from)]
     }
 
-    pub(super) fn edges_to(&self, to: Node<'a>) -> impl Iterator<Item = Edge<'a>> {
+    pub(super) fn edges_to(&self, to: MapVersion<'a>) -> impl Iterator<Item = Edge<'a>> {
         self.edges.iter().copied().filter(move |edge| edge.to() == to)
     }
 
     /// Returns `from` and the later versions of its map that steps lead to.
-    pub(super) fn lineage(&self, from: Node<'a>) -> impl Iterator<Item = Node<'a>> {
-        let next = |at: &Node<'a>| self.edges_from(*at).iter().map(|edge| edge.to()).find(|to| to.0 == at.0);
+    pub(super) fn lineage(&self, from: MapVersion<'a>) -> impl Iterator<Item = MapVersion<'a>> {
+        let next = |at: &MapVersion<'a>| self.edges_from(*at).iter().map(|edge| edge.to()).find(|to| to.0 == at.0);
         std::iter::successors(Some(from), next)
     }
 
     /// Returns the steps that move the rows at `from` to other maps, at once or after other steps.
-    pub(super) fn moves_from(&self, from: Node<'a>) -> impl Iterator<Item = Edge<'a>> {
+    pub(super) fn moves_from(&self, from: MapVersion<'a>) -> impl Iterator<Item = Edge<'a>> {
         self.lineage(from).concat_map(|at| self.edges_from(at)).copied().filter(|edge| edge.is_move())
     }
 
     /// Returns true if the rows at `stored` have moved or will move, and `later` is a new map under their name.
-    pub(super) fn reuses_name(&self, stored: Node<'a>, has_moved: bool, later: Node<'_>) -> bool {
+    pub(super) fn reuses_name(&self, stored: MapVersion<'a>, has_moved: bool, later: MapVersion<'_>) -> bool {
         let will_move = || self.moves_from(stored).next().is_some() && self.lineage(stored).all(|at| at != later);
         stored.1 < later.1 && (has_moved || will_move())
     }
 
     /// Returns true if two definitions of one name are different maps, because the earlier one moves away.
-    pub(super) fn are_separate_uses(&self, one: Node<'a>, other: Node<'a>) -> bool {
+    pub(super) fn are_separate_uses(&self, one: MapVersion<'a>, other: MapVersion<'a>) -> bool {
         self.reuses_name(one.min(other), false, one.max(other))
     }
 
     /// Returns true if the map stays at the definition `at`, because only copies start there.
-    pub(super) fn stays_at(&self, at: Node<'a>) -> bool {
+    pub(super) fn stays_at(&self, at: MapVersion<'a>) -> bool {
         self.edges_from(at).iter().all(|edge| edge.is_copy())
     }
 
     /// Returns the definitions that decode the keys at `from`.
-    pub(super) fn key_readers(&self, from: Node<'a>) -> Vec<&'a MapTypes> {
+    pub(super) fn key_readers(&self, from: MapVersion<'a>) -> Vec<&'a MapTypes> {
         let of_step = |edge: &Edge<'a>| match edge.step.kind {
             StepKind::Values => self.key_readers(edge.to()),
             StepKind::Convert | StepKind::Move => vec![&edge.step.from],
@@ -252,14 +252,14 @@ impl<'a> StepGraph<'a> {
     }
 
     /// Returns the error for rows that are stored at `from`, and that no step takes to the declaration `at`.
-    pub(super) fn missing_step(&self, at: usize, from: Node<'a>) -> Error {
+    pub(super) fn missing_step(&self, at: usize, from: MapVersion<'a>) -> Error {
         let starts = self.edges.iter().map(|edge| edge.from()).filter(|start| start.0 == from.0);
         let own = node(&self.declarations[at].types);
         let declared = if own.0 == from.0 { own.1 } else { starts.map(|start| start.1).max().unwrap_or(own.1) };
         Error::new(ErrorKind::VersionMismatch { stored: from.1, declared }, self.describe_missing_step(at, from))
     }
 
-    fn describe_missing_step(&self, at: usize, (name, from): Node<'_>) -> String {
+    fn describe_missing_step(&self, at: usize, (name, from): MapVersion<'_>) -> String {
         let (target, declared) = node(&self.declarations[at].types);
         let (goal, remedy) = if name == target {
             let newer = if from > declared { "run the newer program, or " } else { "" };

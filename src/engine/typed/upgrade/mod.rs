@@ -38,7 +38,7 @@ use super::open::{LockedMap, MapRequest, OpenedMap};
 use crate::base::{Error, ErrorKind, Result, logging};
 use crate::env::Env;
 use crate::lsm::{Engine, Keyspace, KeyspaceOptions};
-use graph::{Node, StepGraph};
+use graph::{MapVersion, StepGraph};
 use plan::{Planner, UpgradePlan};
 
 /// Opening takes two passes, and another whenever a concurrent call with other declarations gets in between.
@@ -94,7 +94,7 @@ pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapRequest<'_>]) 
     )))
 }
 
-fn log_step(from: Node<'_>, to: Node<'_>) {
+fn log_step(from: MapVersion<'_>, to: MapVersion<'_>) {
     logging::info!(map = %from.0, from = %from.1, to_map = %to.0, to = %to.1, "migrating a map");
 }
 

@@ -6,7 +6,7 @@
 //! Release 0.4.0 migrated and moved maps in place. What it left half done is two ranges of rows at different
 //! definitions, which simply become two sources.
 
-use super::graph::{Edge, Node, StepGraph, node};
+use super::graph::{Edge, MapVersion, StepGraph, node};
 use super::steps::StepKind;
 use super::{EarlierPass, LockedMaps};
 use crate::base::{Error, Result};
@@ -46,7 +46,7 @@ pub(super) enum RowPlan {
 
 /// The rows that are stored at one definition.
 pub(super) struct StoredRows<'a, E: Env> {
-    pub(super) at: Node<'a>,
+    pub(super) at: MapVersion<'a>,
     /// The position of their map among the locked ones.
     map: usize,
     pub(super) keyspace: Keyspace<E>,
@@ -241,7 +241,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     }
 
     /// Returns true unless the definition `target`, or what has become of it, has had its copy from `source`.
-    fn lacks_copy(&self, target: Node<'a>, source: Node<'a>) -> Result<bool> {
+    fn lacks_copy(&self, target: MapVersion<'a>, source: MapVersion<'a>) -> Result<bool> {
         let Some(map) = self.recorded(target.0) else {
             let is_needed = self.graph.declared_at(target).is_some();
             return Ok(is_needed || any(self.graph.edges_from(target), |next| self.lacks_copy(next.to(), source))?);
@@ -409,7 +409,7 @@ fn any<'a>(edges: &[Edge<'a>], holds: impl Fn(Edge<'a>) -> Result<bool>) -> Resu
 }
 
 /// Returns true if any stored row reaches `at` through `edges`.
-fn has_rows<'a, E: Env>(at: Node<'a>, edges: &[Edge<'a>], sources: &[StoredRows<'a, E>]) -> Result<bool> {
+fn has_rows<'a, E: Env>(at: MapVersion<'a>, edges: &[Edge<'a>], sources: &[StoredRows<'a, E>]) -> Result<bool> {
     for source in sources.iter().filter(|source| source.at == at) {
         if !source.is_empty()? {
             return Ok(true);

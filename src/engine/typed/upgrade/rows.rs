@@ -7,7 +7,7 @@
 //! **Invariant:** every use of a definition gets the same rows, even from a step that returns random ones, and a row has
 //! the expiry of its origin. **Checked by** `skipping_releases_changes_nothing`. **Tripped by** `map_job_drops_expiry`.
 
-use super::graph::{Edge, Node, StepGraph};
+use super::graph::{Edge, MapVersion, StepGraph};
 use super::old_state::{OldMap, OldMaps, OpenedOldMaps};
 use super::plan::StoredRows;
 use super::steps::{RowMerge, RowSink, StepKind, is_about_row};
@@ -21,6 +21,7 @@ use crate::env::Env;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
 use crate::lsm::{BulkLoad, DbIterator, Duplicate, Engine, Keyspace, Moment, OnDuplicate, scratch_name};
 use crate::planted;
+use crate::typed::KeyWriter;
 use crate::typed::catalog::MapTypes;
 use std::cell::{Cell, RefCell};
 
@@ -43,10 +44,10 @@ pub(super) struct RowFlow<'f, 'a, E: Env> {
     pub(super) edges: &'f [Edge<'a>],
     pub(super) moment: &'f Moment<'a, E>,
     /// The definitions that steps have read, in this attempt or an earlier one.
-    read: &'f RefCell<SortedSet<Node<'a>>>,
+    read: &'f RefCell<SortedSet<MapVersion<'a>>>,
     /// `None` while the rows are being saved.
-    saved: RefCell<SortedMap<Node<'a>, Option<Scratch<E>>>>,
-    streamed: RefCell<SortedSet<Node<'a>>>,
+    saved: RefCell<SortedMap<MapVersion<'a>, Option<Scratch<E>>>>,
+    streamed: RefCell<SortedSet<MapVersion<'a>>>,
     /// Set if a step has read rows that had already been streamed. The upgrade then starts over, and saves them first.
     pub(super) must_restart: Cell<bool>,
     pub(super) opened: OpenedOldMaps,
@@ -66,7 +67,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         graph: &'f StepGraph<'a>,
         (sources, edges): (&'f [StoredRows<'a, E>], &'f [Edge<'a>]),
         moment: &'f Moment<'a, E>,
-        read: &'f RefCell<SortedSet<Node<'a>>>,
+        read: &'f RefCell<SortedSet<MapVersion<'a>>>,
     ) -> Self {
         RowFlow {
             db: moment.engine(),
@@ -82,12 +83,12 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         }
     }
 
-    fn edges_to(&self, at: Node<'a>) -> impl Iterator<Item = (usize, Edge<'a>)> {
+    fn edges_to(&self, at: MapVersion<'a>) -> impl Iterator<Item = (usize, Edge<'a>)> {
         self.edges.iter().copied().enumerate().filter(move |(_, edge)| edge.to() == at)
     }
 
     /// Passes the rows at the definition `at` to `take`.
-    pub(super) fn produce(&self, at: Node<'a>, take: TakeRow<'_>) -> Result<()> {
+    pub(super) fn produce(&self, at: MapVersion<'a>, take: TakeRow<'_>) -> Result<()> {
         let readers = self.edges.iter().filter(|edge| edge.from() == at).count();
         let is_ordered =
             self.edges_to(at).enumerate().all(|(nth, (_, it))| nth == 0 && it.step.kind == StepKind::Values);
@@ -102,7 +103,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
     }
 
     /// Returns a keyspace with the rows that the steps make for the definition `at`, because another step reads them.
-    pub(super) fn save_for_reading(&self, at: Node<'a>) -> Result<Keyspace<E>> {
+    pub(super) fn save_for_reading(&self, at: MapVersion<'a>) -> Result<Keyspace<E>> {
         self.read.borrow_mut().insert(at);
         if self.streamed.borrow().contains(&at) {
             self.must_restart.set(true);
@@ -110,7 +111,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         self.save(at)
     }
 
-    fn save(&self, at: Node<'a>) -> Result<Keyspace<E>> {
+    fn save(&self, at: MapVersion<'a>) -> Result<Keyspace<E>> {
         match self.saved.borrow().get(&at) {
             Some(Some(scratch)) => return Ok(scratch.0.clone()),
             Some(None) => {
@@ -133,7 +134,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
 
     fn write_scratch(
         &self,
-        ((name, version), purpose): (Node<'a>, &str),
+        ((name, version), purpose): (MapVersion<'a>, &str),
         on_duplicate: OnDuplicate<'a>,
         produce: &mut dyn FnMut(TakeRow<'_>) -> Result<()>,
     ) -> Result<Scratch<E>> {
@@ -154,7 +155,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         self.db.internal_keyspace(&name).map(Scratch)
     }
 
-    fn compute(&self, at: Node<'a>, take: TakeRow<'_>) -> Result<()> {
+    fn compute(&self, at: MapVersion<'a>, take: TakeRow<'_>) -> Result<()> {
         match self.graph.merges().find(|merge| super::graph::node(&merge.types) == at) {
             Some(merge) => self.merge(at, merge, take),
             None => self.gather(at, take),
@@ -162,7 +163,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
     }
 
     /// Passes on the rows that are stored at `at`, and then those of each step that ends there.
-    fn gather(&self, at: Node<'a>, take: TakeRow<'_>) -> Result<()> {
+    fn gather(&self, at: MapVersion<'a>, take: TakeRow<'_>) -> Result<()> {
         for source in self.sources.iter().filter(|source| source.at == at) {
             self.scan(at, self.moment.snapshot.of(&source.keyspace)?.range(source.bounds.clone()), take)?;
         }
@@ -184,12 +185,12 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
     }
 
     /// Sorts the rows with a serial number after each key, and then folds those with equal keys in their order.
-    fn merge(&self, at: Node<'a>, merge: &RowMerge<'_>, take: TakeRow<'_>) -> Result<()> {
+    fn merge(&self, at: MapVersion<'a>, merge: &RowMerge<'_>, take: TakeRow<'_>) -> Result<()> {
         let mut serial = 0u64;
         let sorted = self.write_scratch((at, "merge"), OnDuplicate::KeepLast, &mut |put| {
             self.gather(at, &mut |row| {
                 serial += 1;
-                put(Row { key: &[row.key, &serial.to_be_bytes()].concat(), origin: &[], ..row })
+                put(Row { key: &[row.key, KeyWriter::of(&serial).as_ref()].concat(), origin: &[], ..row })
             })
         })?;
 
@@ -213,25 +214,25 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         flush(pending)
     }
 
-    fn scan(&self, at: Node<'a>, rows: DbIterator, take: TakeRow<'_>) -> Result<()> {
+    fn scan(&self, at: MapVersion<'a>, rows: DbIterator, take: TakeRow<'_>) -> Result<()> {
         for_each_row(rows, &mut |row| {
             planted!(self.db.env(), "map_job_drops_expiry" => let row = Row { expiry: None, ..row });
             self.at_row(at, row.key, &mut || take(row))
         })
     }
 
-    fn at_row(&self, at: Node<'a>, key: &[u8], run: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+    fn at_row(&self, at: MapVersion<'a>, key: &[u8], run: &mut dyn FnMut() -> Result<()>) -> Result<()> {
         catch_panic("a conversion or index function", run)
             .flatten()
             .map_err(|error| row_error(error, at.0, self.show_key(at), key))
     }
 
-    fn show_key(&self, at: Node<'a>) -> fn(&[u8]) -> String {
+    fn show_key(&self, at: MapVersion<'a>) -> fn(&[u8]) -> String {
         self.graph.key_readers(at)[0].show_key
     }
 
     /// Returns the error for rows that get the same key at the definition `at`.
-    pub(super) fn on_duplicate(&self, at: Node<'a>) -> OnDuplicate<'a> {
+    pub(super) fn on_duplicate(&self, at: MapVersion<'a>) -> OnDuplicate<'a> {
         let sources = Vec::from_iter(self.edges.iter().map(|edge| &edge.step.from));
         let show_key = self.show_key(at);
         OnDuplicate::Fail(Box::new(move |Duplicate { key, origin, .. }| {

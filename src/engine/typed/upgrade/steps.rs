@@ -140,7 +140,8 @@ impl<'a> Step<'a> {
         step: impl Fn(K, V, &mut StepOutput<'_, NewK, NewV, NewC>) -> Result<(), CodecError> + Send + 'a,
     ) -> Self {
         let (from, to) = (MapTypes::of(from), MapTypes::of(to));
-        let (version, removed_fields, map) = (from.version(), from.settings.removed_fields, to.name.clone());
+        let (version, removed_fields) = (from.version(), from.settings.removed_fields);
+        let map = to.name.clone();
         let run = move |key: &[u8], value: &[u8], sink: &mut dyn RowSink| {
             let key = decode_exact(key).ok_or_else(|| format!("its key is not a valid {}", K::format_id()).into());
             let row = key.and_then(|key| Ok((key, C::decode_without(value, removed_fields)?)));
