@@ -179,7 +179,9 @@ impl OpenMaps {
             local: self.local.clone(),
         };
         let Some(record) = record else { return Ok((map, None)) };
-        let is_new = map.codec.open(record, &mut rows.clone().scan(map.span(Bounds::default())), map.prefix.len())?;
+        // A scan yields user keys, which lack the first byte of the store key.
+        let mut scan = rows.clone().scan(map.span(Bounds::default()));
+        let is_new = map.codec.open(record, &mut scan, map.prefix.len() - 1)?;
         let extended = is_new.then(|| map.codec.new_record());
         Ok((map, extended))
     }

@@ -170,3 +170,8 @@ pub fn ensure(holds: bool, problem: &str) -> Result<(), Failure> {
 pub fn is_refused<T>(result: aidb::Result<T>) -> bool {
     result.is_err_and(|error| *error.kind() == aidb::ErrorKind::InvalidArgument)
 }
+
+/// Returns whether a map was refused because it is stored at another version.
+pub fn has_other_version<T>(result: aidb::Result<T>) -> bool {
+    result.is_err_and(|error| matches!(error.kind(), aidb::ErrorKind::VersionMismatch { .. }))
+}

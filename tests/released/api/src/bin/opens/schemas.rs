@@ -4,7 +4,7 @@ use crate::{done, killed_after};
 use aidb::{DB, ErrorKind, MapDef, Postcard, backup};
 use aidb_released::schemas::{Account, BY_BALANCE, BY_DIVISOR, BY_TEAM, COPIED, INDEXED, Job, MIGRATED, MIGRATED_V1};
 use aidb_released::schemas::{MOVED, ROWS, SAMPLES, has_ttl, open_indexed, samples};
-use aidb_released::{Failure, ensure, is_refused, options};
+use aidb_released::{Failure, ensure, has_other_version, is_refused, options};
 use std::path::Path;
 
 /// Decodes every stored value, but misreads the balance, so that only the recorded shape can reject it.
@@ -15,7 +15,9 @@ pub fn open(case: &Path) -> Result<usize, Failure> {
     let db = DB::open(case.join("data"), options(case)?)?;
     // This comes first, because opening the map with the right type would record a lost shape again.
     ensure(is_refused(db.map(MISREAD)), "a map opens with a type that misreads it")?;
-    ensure(is_refused(db.map(MIGRATED_V1)), "a map opens with its previous version")?;
+    let is_migrating = Job::interrupted_in(case) == Some(Job::Migration);
+    let refuses_old = if is_migrating { is_refused } else { has_other_version };
+    ensure(refuses_old(db.map(MIGRATED_V1)), "a map opens with its previous version")?;
     ensure(is_refused(db.map(MOVED)), "a moved map opens")?;
     // During the first build, this would succeed and abandon the indexes.
     if Job::interrupted_in(case) != Some(Job::IndexBuild) {

@@ -6,7 +6,7 @@ use aidb_released::nodes::{Node, take_ports};
 use aidb_released::schemas::{Account, has_ttl};
 use aidb_released::server::soon;
 use aidb_released::typed_maps::{ACCOUNTS, ADD, ADDED, RAW, ROWS, TOTAL, TOTALS, open_all, rows};
-use aidb_released::{Failure, ensure, is_refused, options};
+use aidb_released::{Failure, ensure, has_other_version, is_refused, options};
 use std::path::Path;
 
 /// Decodes every stored value, but misreads the balance, so that only the recorded shape can reject it.
@@ -28,7 +28,7 @@ pub fn run(case: &Path, is_again: bool) -> Result<(), Failure> {
 
     for db in &dbs {
         ensure(is_refused(db.map(MISREAD)), "a map opens with a type that misreads it")?;
-        ensure(is_refused(db.map(ACCOUNTS.version(2))), "a map opens with another version")?;
+        ensure(has_other_version(db.map(ACCOUNTS.version(2))), "a map opens with another version")?;
         let view = soon(|| Ok(db.snapshot()?))?;
         let found = view.map(ACCOUNTS)?.iter().collect::<aidb::Result<Vec<_>>>()?;
         ensure(found == rows(ROWS + u32::from(is_again)), "the accounts have changed")?;

@@ -4,7 +4,7 @@ use crate::{done, killed_after};
 use aidb::{DB, backup};
 use aidb_released::schemas::{Account, INTERRUPTED, ROWS, has_ttl};
 use aidb_released::upgrades::{ACCOUNTS, ACCOUNTS_V1, BY_BALANCE, IDS, NOTES, old_rows, upgrade};
-use aidb_released::{Failure, ensure, is_refused, options};
+use aidb_released::{Failure, ensure, has_other_version, is_refused, options};
 use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -18,7 +18,7 @@ pub fn open(case: &Path) -> Result<usize, Failure> {
         ensure(rows.into_iter().eq(old_rows()), "the interrupted upgrade has changed the old rows")?;
         ensure(db.map_version(NOTES.name())?.is_none(), "the interrupted upgrade has left a new map")?;
     } else {
-        ensure(is_refused(db.map(ACCOUNTS_V1)), "a map opens with its previous version")?;
+        ensure(has_other_version(db.map(ACCOUNTS_V1)), "a map opens with its previous version")?;
         ensure(is_refused(db.map(ACCOUNTS)), "a map opens without its index")?;
     }
 
