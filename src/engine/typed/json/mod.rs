@@ -45,7 +45,8 @@ const WRITE_ADVICE: &str = "change the value or its type, or use `Unchecked<Json
 /// runs `Deserialize`, `Serialize` and `Drop` on a copy. If those have side effects, use [`Unchecked`].
 ///
 /// Finite floats are stored exactly. For that, the feature turns on `float_roundtrip` in `serde_json`, which affects
-/// your whole application. Values can be nested 127 levels deep.
+/// your whole application. Under `tag`, `untagged` or `flatten`, serde reads an `f32` as an `f64` first, which can
+/// change its last bit. Values can be nested 127 levels deep.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Json;
