@@ -38,6 +38,8 @@ pub(crate) mod message;
 mod migrate_tests;
 mod open;
 #[cfg(feature = "postcard")]
+mod postcard_branches;
+#[cfg(feature = "postcard")]
 mod postcard_codec;
 #[cfg(feature = "postcard")]
 mod postcard_error;

@@ -2,13 +2,13 @@
 
 use super::Unchecked;
 use super::codec::{Codec, CodecError};
+use super::postcard_branches::Branches;
 use super::postcard_error::{decode_error, encode_error};
-use super::serializer::{Hazard, Watched};
+use super::serializer::Watched;
 use super::shape::{DeclaredShape, Shape};
 use postcard_schema::Schema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::cell::Cell;
 use std::convert::Infallible;
 
 /// Stores serde values in the compact postcard format. Needs the `postcard` feature.
@@ -36,7 +36,8 @@ use std::convert::Infallible;
 ///
 /// The derive refuses recursive types, and the attributes that it cannot describe, such as `skip`, `flatten`,
 /// `untagged`, `transparent`, `rename_all` and `into`. For such a type, implement `Schema` yourself or use
-/// [`Unchecked`]. A schema that you write is trusted, and a write does not decode its value.
+/// [`Unchecked`]. A schema that you write is trusted. The first write of each variant, `Some` and nonempty collection in
+/// a type is decoded, and refused if that fails.
 ///
 /// # Changing the type
 /// You need no new [version](super::MapDef::version) to rename fields and variants, add or remove newtypes, append
@@ -62,7 +63,15 @@ impl<V: Serialize + DeserializeOwned + Schema> Codec<V> for Postcard {
 
     #[inline]
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Unchecked::<Postcard>::encode(value, out)
+        let start = out.len();
+        // Two types share this address only if they have the same code.
+        let type_id = <Self as Codec<V>>::encode as fn(&V, &mut Vec<u8>) -> _ as usize;
+        let branches = Branches::of(Some(type_id as u64));
+        write(value, out, &branches)?;
+        branches.check(|| match <Self as Codec<V>>::decode(&out[start..]) {
+            Ok(_) => Ok(()),
+            Err(cause) => Err(format!("it would not read back: {cause}").into()),
+        })
     }
 
     #[inline]
@@ -81,14 +90,7 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Unchecked<Postcard> {
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        // Postcard drops the messages of custom errors.
-        let hazard = Cell::new(None);
-        let report = |field, found: Hazard| hazard.set(Some((field, found)));
-        let written = Watched::new(value, &report).serialize(&mut postcard::Serializer::from_flavor(Append(out)));
-        match hazard.get() {
-            Some((field, hazard)) => Err(hazard.describe(field).into()),
-            None => written.map_err(encode_error),
-        }
+        write(value, out, &Branches::of(None))
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
@@ -98,6 +100,14 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Unchecked<Postcard> {
 
     fn shape() -> DeclaredShape {
         DeclaredShape::Unchecked
+    }
+}
+
+fn write(value: &impl Serialize, out: &mut Vec<u8>, branches: &Branches) -> Result<(), CodecError> {
+    let written = Watched::new(value, branches).serialize(&mut postcard::Serializer::from_flavor(Append(out)));
+    match branches.hazard.get() {
+        Some((field, hazard)) => Err(hazard.describe(field).into()),
+        None => written.map_err(encode_error),
     }
 }
 

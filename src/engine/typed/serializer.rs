@@ -2,6 +2,7 @@
 //!
 //! Both happen in one pass, so the report describes the very bytes, even if the value serializes differently each time.
 
+use crate::base::hash::scatter;
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use std::fmt::{Display, Write};
 
@@ -40,8 +41,21 @@ impl Hazard {
     }
 }
 
-/// Receives each hazard with the name of the innermost field around it.
-pub(super) type Report<'a> = &'a dyn Fn(&'static str, Hazard);
+/// Receives what [`Watched`] finds.
+pub(super) trait Observer {
+    /// Receives a hazard with the name of the innermost field around it.
+    fn hazard(&self, field: &'static str, hazard: Hazard);
+
+    /// Receives the hash of the path to each part that other values of the type may lack: a variant with data, the content
+    /// of a `Some`, or the elements of a collection. Not called for JSON.
+    fn branch(&self, _path: u64) {}
+}
+
+impl<F: Fn(&'static str, Hazard)> Observer for F {
+    fn hazard(&self, field: &'static str, hazard: Hazard) {
+        self(field, hazard);
+    }
+}
 
 /// A value, a serializer, or its state for the children of a value, with their place in the whole value.
 pub(super) struct Watched<'a, T> {
@@ -51,15 +65,17 @@ pub(super) struct Watched<'a, T> {
 
 #[derive(Clone, Copy)]
 struct Place<'a> {
-    report: Report<'a>,
+    observer: &'a dyn Observer,
     field: &'static str,
+    /// The hash of the field positions and branches that lead here.
+    path: u64,
     /// The number of `Some`s directly around it.
     options: u32,
 }
 
 impl<'a, T> Watched<'a, T> {
-    pub(super) fn new(value: T, report: Report<'a>) -> Self {
-        Watched { inner: value, place: Place { report, field: "", options: 0 } }
+    pub(super) fn new(value: T, observer: &'a dyn Observer) -> Self {
+        Watched { inner: value, place: Place { observer, field: "", path: 0, options: 0 } }
     }
 }
 
@@ -70,6 +86,30 @@ impl<'a> Place<'a> {
 
     fn of_children(self) -> Place<'a> {
         Place { options: 0, ..self }
+    }
+
+    /// Returns the place after this one among the fields of a struct or tuple.
+    #[inline]
+    fn next(self) -> Place<'a> {
+        Place { path: self.path.wrapping_add(1), ..self }
+    }
+
+    #[inline]
+    fn previous(self) -> Place<'a> {
+        Place { path: self.path.wrapping_sub(1), ..self }
+    }
+
+    /// Returns the place inside this one. A `branch` is reported.
+    #[inline]
+    fn inside(self, serializer: &impl Serializer, branch: Option<u32>) -> Place<'a> {
+        if serializer.is_human_readable() {
+            return self;
+        }
+        let path = scatter(self.path ^ branch.map_or(0, |branch| (u64::from(branch) + 1) << 32));
+        if branch.is_some() {
+            self.observer.branch(path);
+        }
+        Place { path, ..self }
     }
 
     fn null(self) -> Option<Hazard> {
@@ -113,7 +153,7 @@ macro_rules! leaves {
             $(
                 let $place = self.place;
                 if self.inner.is_human_readable() && let Some(hazard) = $hazard {
-                    (self.place.report)(self.place.field, hazard);
+                    self.place.observer.hazard(self.place.field, hazard);
                 }
             )?
             self.inner.$method($($argument),*)
@@ -122,12 +162,13 @@ macro_rules! leaves {
 }
 
 macro_rules! containers {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident;)*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident, $branch:expr;)*) => {$(
         type $state = Watched<'a, S::$state>;
 
         #[inline]
         fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
-            Ok(self.place.of_children().watch(self.inner.$method($($argument),*)?))
+            let place = self.place.of_children().inside(&self.inner, $branch);
+            Ok(place.watch(self.inner.$method($($argument),*)?))
         }
     )*};
 }
@@ -163,23 +204,24 @@ impl<'a, S: Serializer> Serializer for Watched<'a, S> {
     }
 
     containers! {
-        serialize_seq(len: Option<usize>) -> SerializeSeq;
-        serialize_map(len: Option<usize>) -> SerializeMap;
-        serialize_tuple(len: usize) -> SerializeTuple;
-        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
-        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
-        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
+        serialize_seq(len: Option<usize>) -> SerializeSeq, (len != Some(0)).then_some(0);
+        serialize_map(len: Option<usize>) -> SerializeMap, (len != Some(0)).then_some(0);
+        serialize_tuple(len: usize) -> SerializeTuple, None;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct, None;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant, Some(index);
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant, Some(index);
     }
 
     #[inline]
     fn serialize_struct(self, name: Name, len: usize) -> Result<Self::SerializeStruct, S::Error> {
         let place = if name == RAW_VALUE { self.place } else { self.place.of_children() };
-        Ok(place.watch(self.inner.serialize_struct(name, len)?))
+        Ok(place.inside(&self.inner, None).watch(self.inner.serialize_struct(name, len)?))
     }
 
     #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        self.inner.serialize_some(&Place { options: self.place.options + 1, ..self.place }.watch(value))
+        let place = Place { options: self.place.options + 1, ..self.place }.inside(&self.inner, Some(0));
+        self.inner.serialize_some(&place.watch(value))
     }
 
     #[inline]
@@ -195,13 +237,14 @@ impl<'a, S: Serializer> Serializer for Watched<'a, S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        self.inner.serialize_newtype_variant(name, index, variant, &self.place.of_children().watch(value))
+        let place = self.place.of_children().inside(&self.inner, Some(index));
+        self.inner.serialize_newtype_variant(name, index, variant, &place.watch(value))
     }
 
     fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
         let mut text = String::new();
         if write!(text, "{value}").is_err() {
-            (self.place.report)(self.place.field, Hazard::FailedDisplay);
+            self.place.observer.hazard(self.place.field, Hazard::FailedDisplay);
             return Err(S::Error::custom(Hazard::FailedDisplay.describe(self.place.field)));
         }
         self.serialize_str(&text)
@@ -214,7 +257,7 @@ impl<'a, S: Serializer> Serializer for Watched<'a, S> {
 }
 
 macro_rules! children {
-    ($($trait:ident $(with $skip:ident)?: $($method:ident($($field:ident)?)),+;)*) => {$(
+    ($($trait:ident $(with $skip:ident)?: $($method:ident($($field:ident)?) $($step:ident)?),+;)*) => {$(
         impl<S: ser::$trait> ser::$trait for Watched<'_, S> {
             type Ok = S::Ok;
             type Error = S::Error;
@@ -223,6 +266,7 @@ macro_rules! children {
                 #[inline]
                 fn $method<T: Serialize + ?Sized>(&mut self, $($field: Name,)? value: &T) -> Result<(), S::Error> {
                     let place = Place { $(field: $field,)? ..self.place };
+                    $(self.place = self.place.$step();)?
                     self.inner.$method($($field,)? &place.watch(value))
                 }
             )+
@@ -243,10 +287,10 @@ macro_rules! children {
 
 children! {
     SerializeSeq: serialize_element();
-    SerializeTuple: serialize_element();
-    SerializeTupleStruct: serialize_field();
-    SerializeTupleVariant: serialize_field();
-    SerializeMap: serialize_key(), serialize_value();
-    SerializeStruct with skip_field: serialize_field(field);
-    SerializeStructVariant with skip_field: serialize_field(field);
+    SerializeTuple: serialize_element() next;
+    SerializeTupleStruct: serialize_field() next;
+    SerializeTupleVariant: serialize_field() next;
+    SerializeMap: serialize_key() next, serialize_value() previous;
+    SerializeStruct with skip_field: serialize_field(field) next;
+    SerializeStructVariant with skip_field: serialize_field(field) next;
 }

@@ -19,7 +19,9 @@ use loss::RoundTrip;
 use reader::read;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::ser::{CompactFormatter, Formatter};
 use std::cell::RefCell;
+use std::io;
 
 const WRITE_ADVICE: &str = "change the value or its type, or use `Unchecked<Json>` to store it anyway";
 
@@ -45,8 +47,7 @@ const WRITE_ADVICE: &str = "change the value or its type, or use `Unchecked<Json
 /// runs `Deserialize`, `Serialize` and `Drop` on a copy. If those have side effects, use [`Unchecked`].
 ///
 /// Finite floats are stored exactly. For that, the feature turns on `float_roundtrip` in `serde_json`, which affects
-/// your whole application. Under `tag`, `untagged` or `flatten`, serde reads an `f32` as an `f64` first, which can
-/// change its last bit. Values can be nested 127 levels deep.
+/// your whole application. Values can be nested 127 levels deep.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Json;
@@ -115,8 +116,23 @@ type Hazards = SortedMap<(&'static str, Hazard), u64>;
 fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<Hazards, CodecError> {
     let hazards = RefCell::new(Hazards::new());
     let count = |field, hazard| *hazards.borrow_mut().entry((field, hazard)).or_default() += 1;
-    serde_json::to_writer(out, &Watched::new(value, &count))?;
+    Watched::new(value, &count).serialize(&mut serde_json::Serializer::with_formatter(out, ExactFloats))?;
     Ok(hazards.take())
+}
+
+/// Under `tag`, `untagged` and `flatten`, serde reads an `f32` as an `f64` first. Of all shortest representations, rounding
+/// twice changes only this one.
+const ROUNDS_TWICE: f32 = 7.038531e-26;
+
+struct ExactFloats;
+
+impl Formatter for ExactFloats {
+    fn write_f32<W: io::Write + ?Sized>(&mut self, writer: &mut W, value: f32) -> io::Result<()> {
+        if value.abs() == ROUNDS_TWICE {
+            return CompactFormatter.write_f64(writer, value.into());
+        }
+        CompactFormatter.write_f32(writer, value)
+    }
 }
 
 /// Encodes a value that has been read. If that fails, none of its fields count as kept.

@@ -218,3 +218,18 @@ fn a_failing_display_is_refused_by_every_codec() {
         assert!(error.unwrap_err().contains("the field `inner` holds a value whose `Display` has failed"));
     }
 }
+
+#[test]
+fn an_f32_under_a_tag_keeps_its_last_bit() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(tag = "kind")]
+    enum Reading {
+        Level { value: f32 },
+    }
+
+    for value in [super::ROUNDS_TWICE, -super::ROUNDS_TWICE] {
+        let mut bytes = Vec::new();
+        Json::encode(&Reading::Level { value }, &mut bytes).unwrap();
+        assert_eq!(<Json as Codec<Reading>>::decode(&bytes).unwrap(), Reading::Level { value });
+    }
+}
