@@ -128,9 +128,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Like [`check_dirs`](Self::check_dirs), but also checks that `path` still leads to `file`. Writes and syncs of a
     /// deleted file succeed, so call this after a sync and before relying on it.
     ///
+    /// The caller will not change the bytes before `end` while the file has this name. If another process overwrites
+    /// them, later calls may fail too.
+    ///
     /// # Errors
     /// Same as [`check_dirs`](Self::check_dirs).
-    fn check_file(&self, _file: &Self::File, _path: &Path) -> io::Result<()> {
+    fn check_file(&self, _file: &Self::File, _path: &Path, _end: u64) -> io::Result<()> {
         self.check_dirs()
     }
 }

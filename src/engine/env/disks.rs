@@ -116,9 +116,9 @@ impl Disk for StdDisk {
         self.system.check_dirs()
     }
 
-    fn check_file(&self, file: &StdFile, path: &Path) -> io::Result<()> {
+    fn check_file(&self, file: &StdFile, path: &Path, end: u64) -> io::Result<()> {
         match &file.0 {
-            Backing::System(file) => self.system.check_file(file, path),
+            Backing::System(file) => self.system.check_file(file, path, end),
             Backing::Memory(_) => Ok(()),
         }
     }

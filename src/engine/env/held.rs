@@ -237,7 +237,7 @@ mod tests {
         disk.link(&dir.join("old"), &dir.join("sub/link")).unwrap();
         disk.remove(&dir.join("old")).unwrap();
         write_file_atomic(disk, &dir.join("new"), b"").unwrap();
-        disk.check_file(&disk.open(&dir.join("new"), OpenMode::ReadWrite).unwrap(), &dir.join("new")).unwrap();
+        disk.check_file(&disk.open(&dir.join("new"), OpenMode::ReadWrite).unwrap(), &dir.join("new"), 0).unwrap();
         assert!(disk.free_space(&dir.join("sub")).unwrap() > 0);
         assert_eq!(disk.list(&dir).unwrap(), StdEnv.disk().list(&moved).unwrap());
         assert_eq!(names(&moved), ["LOCK", "new", "sub"]);

@@ -42,6 +42,7 @@ mod time;
 mod underway;
 pub(crate) mod wait_hook;
 mod window;
+mod witness;
 
 #[cfg(debug_assertions)]
 pub use self::std::plant;

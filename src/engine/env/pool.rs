@@ -54,7 +54,7 @@ struct Files {
 pub(super) struct PooledFile {
     pool: &'static Pool,
     location: Location<'static>,
-    identity: Identity,
+    pub(super) identity: Identity,
     file: RwLock<Option<File>>,
     recently_used: AtomicBool,
     /// Set once the path no longer refers to this file, or is about to change.

@@ -14,6 +14,7 @@ use super::disks::StdDisk;
 use super::held::{At, HeldDir, HeldDirs, Identity, is_gone};
 use super::pool::{POOL, PooledFile};
 use super::window::{self, Window};
+use super::witness::Witness;
 use super::{DirEntry, Disk, DiskFile, Env, EnvJoin, Mono, OpenMode, SyncKind, Wall};
 use super::{system, wait_hook};
 use crate::base::sort::SharedSort;
@@ -264,7 +265,8 @@ impl Disk for SystemDisk {
         };
         let file = file.map_err(map_fd_exhaustion)?;
         let window = parking_lot::Mutex::default();
-        Ok(SystemFile { file, window, dir: location.held, dir_checked_ms: AtomicU64::new(0) })
+        let witness = Witness::default();
+        Ok(SystemFile { file, window, witness, dir: location.held, dir_checked_ms: AtomicU64::new(0) })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -362,9 +364,11 @@ impl Disk for SystemDisk {
         self.0.check()
     }
 
-    fn check_file(&self, file: &SystemFile, path: &Path) -> io::Result<()> {
+    fn check_file(&self, file: &SystemFile, path: &Path, end: u64) -> io::Result<()> {
         self.0.check()?;
-        let is_deleted = file.file.with(system::identity).is_ok_and(|file| is_gone(self.0.locate(path).at(), file));
+        let read_at = |bytes: &mut [u8], offset| file.file.with(|file| system::read_at(file, bytes, offset));
+        let is_deleted = file.file.identity().is_ok_and(|file| is_gone(self.0.locate(path).at(), file))
+            || file.witness.is_overwritten(path, end, read_at);
         if is_deleted { Err(deleted_error(path)) } else { Ok(()) }
     }
 }
@@ -428,6 +432,13 @@ enum Handle {
 }
 
 impl Handle {
+    fn identity(&self) -> io::Result<Identity> {
+        match self {
+            Handle::Owned(file) => system::identity(file),
+            Handle::Pooled(pooled) => Ok(pooled.identity),
+        }
+    }
+
     fn with<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         match self {
             Handle::Owned(file) => operation(file),
@@ -440,6 +451,7 @@ impl Handle {
 pub(super) struct SystemFile {
     file: Handle,
     window: parking_lot::Mutex<Window>,
+    witness: Witness,
     /// The held directory that contains the file, and the coarse time in milliseconds when a write last checked it.
     dir: Option<Arc<HeldDir>>,
     dir_checked_ms: AtomicU64,

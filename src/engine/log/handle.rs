@@ -126,6 +126,13 @@ pub(super) struct ActiveSegment<E: Env> {
     pub(super) next: Option<Next<E>>,
 }
 
+impl<E: Env> ActiveSegment<E> {
+    /// Returns the written position, without a frame that may still be rolled back.
+    pub(super) fn whole_frames_end(&self) -> u64 {
+        if self.partial.contains(&self.written) { self.partial.start } else { self.written }
+    }
+}
+
 /// The position that a sync makes durable, and the record count up to it since the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SyncTarget {
@@ -599,13 +606,16 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Poisons the log if its active segment or a [held](Env::hold_dir) directory has been deleted. Every sync checks
-    /// this too, so it is only needed for writes that are not synced, and for a log that is idle.
+    /// Poisons the log if its active segment or a [held](Env::hold_dir) directory has been deleted or overwritten.
+    /// Every sync checks this too, so it is only needed for writes that are not synced, and for a log that is idle.
     pub(crate) fn check_files(&self) -> Result<()> {
         let inner = &*self.0;
         // Leave the check to the next call rather than wait for a write, which may hang.
-        let Some(active) = inner.io.try_lock().map(|io| Arc::clone(&io.active)) else { return Ok(()) };
-        let Err(error) = inner.env.disk().check_file(&active.file, &active.path) else { return Ok(()) };
+        let Some(io) = inner.io.try_lock() else { return Ok(()) };
+        let active = Arc::clone(&io.active);
+        let end = if io.next.is_some() { 0 } else { active.offset(io.whole_frames_end()) };
+        drop(io);
+        let Err(error) = inner.env.disk().check_file(&active.file, &active.path, end) else { return Ok(()) };
 
         // The log itself may have dropped the segment since, and after closing it no longer owns its files.
         let is_in_use = Arc::ptr_eq(&active, &inner.io.lock().active) && !inner.is_closed.load(Ordering::Acquire);

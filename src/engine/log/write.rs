@@ -357,7 +357,7 @@ impl<E: Env> LogInner<E> {
 
     /// Publishes the end of the last fully written frame and wakes readers.
     pub(super) fn advance_written(&self, io: &ActiveSegment<E>) {
-        let written = if io.partial.contains(&io.written) { io.partial.start } else { io.written };
+        let written = io.whole_frames_end();
         planted!(self.env, "aof_written_inside_frame" => let written = io.written);
         if self.written.fetch_max(written, Ordering::AcqRel) < written {
             self.watch.notify();
@@ -501,7 +501,7 @@ impl<E: Env> LogInner<E> {
             planted!(self.env, "aof_sync_range_short" => let end = end - 1);
             file.file.sync_before(end)?;
             planted!(self.env, "aof_ack_into_deleted_file" => return Ok(()));
-            self.env.disk().check_file(&file.file, &file.path)
+            self.env.disk().check_file(&file.file, &file.path, end)
         };
 
         let start = self.env.now();

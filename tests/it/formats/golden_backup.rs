@@ -66,6 +66,7 @@ fn manifest() -> Manifest {
             last_seq: Some(SeqNum(0x1233)),
             wal_lsn: Some(Lsn(0)),
             wal_end: None,
+            inherited_seq: None,
             next_keyspace: Some(301),
             settled: None,
             trees: vec![default, events],

@@ -454,7 +454,7 @@ impl Disk for SimDisk {
         self.check_present(None)
     }
 
-    fn check_file(&self, file: &SimFile, path: &Path) -> io::Result<()> {
+    fn check_file(&self, file: &SimFile, path: &Path, _end: u64) -> io::Result<()> {
         self.check_present(Some((path, file.inode)))
     }
 }

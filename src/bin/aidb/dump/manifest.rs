@@ -93,6 +93,7 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
     let numbers = [
         ("next file", edit.next_file),
         ("last sequence number", edit.last_seq.map(|seq| seq.0)),
+        ("written by 0.6.0 or newer after", edit.inherited_seq.map(|seq| seq.0)),
         ("log from", edit.wal_lsn.map(|lsn| lsn.0)),
         ("log durable to", edit.wal_end.map(|lsn| lsn.0)),
         ("next keyspace", edit.next_keyspace.map(u64::from)),

@@ -78,15 +78,6 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Poisons the engine if one of its directories or its active WAL segment has been deleted.
-    pub(in crate::lsm) fn check_files(&self) {
-        if !self.stopping()
-            && let Err(error) = self.log.check_files()
-        {
-            self.poison(&error);
-        }
-    }
-
     /// Reports a background error and returns the locked state.
     pub(super) fn background_failed(&self, error: &Error) -> MutexGuard<'_, E, State<E>> {
         self.space.note::<()>(&Err(error.clone()));

@@ -67,7 +67,7 @@ impl<E: Env> Core<E> {
         let mut manifest = self.manifest.lock();
         let has_grown = Some(self.log.durable_content_end()) > manifest.wal_end() && manifest.orphans().is_none();
         if clock.is_none() && !has_grown && !manifest.has_edits() {
-            return Ok(());
+            return manifest.check_not_overwritten(&self.dir, self.options.encryption.as_ref());
         }
 
         match self.roll_manifest(&mut manifest) {

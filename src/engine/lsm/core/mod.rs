@@ -18,6 +18,7 @@
 //! | `compact_wal` | switching the WAL to compact frames, and back |
 //! | `format_marker` | the format marker that locks out older releases |
 //! | `scrub`, `integrity` | file verification, in the background and on demand |
+//! | `file_watch` | noticing files that an operator has deleted or overwritten |
 //! | `stats` | statistics |
 
 pub(super) mod background;
@@ -28,6 +29,7 @@ pub(super) mod compaction;
 pub(super) mod disk_full;
 pub(super) mod disk_space;
 pub(in crate::lsm) mod expiry_holds;
+mod file_watch;
 pub(super) mod flush;
 mod flush_output;
 mod flusher;

@@ -121,12 +121,13 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     }
 
     trees[&DEFAULT_KEYSPACE].tree.check_operator(options.merge_operator.as_deref())?;
-    let inherited_seq = if durable.wal_end.is_none() { replayed.last_seq } else { SeqNum(0) };
+    let inherited_seq = durable.inherited_seq.unwrap_or(replayed.last_seq);
     let clock = Arc::new(Clock::new(&env, replayed.clock));
     let (time, wall) = clock.to_record(&env);
     let edit = VersionEdit {
         next_file: Some(manifest_no + 1),
         last_seq: Some(durable.position.seq),
+        inherited_seq: Some(inherited_seq),
         wal_lsn: Some(durable.position.lsn),
         wal_end: Some(log.durable_content_end()),
         next_keyspace: Some(durable.next_keyspace),
@@ -208,6 +209,8 @@ pub(in crate::lsm) struct ManifestContents {
     pub(in crate::lsm) position: CommitPosition,
     /// The WAL exists, and was durable up to this position. `None` if no release since 0.6.0 has recorded that.
     pub(in crate::lsm) wal_end: Option<Lsn>,
+    /// The last commit that may be from a release before 0.6.0. `None` if all of them may be.
+    pub(in crate::lsm) inherited_seq: Option<SeqNum>,
     /// The format marker, which names the minimum release for the data apart from the WAL.
     pub(in crate::lsm) marker: Option<Mark>,
     /// Whether the stored marker also allows compact frames in the WAL.
@@ -228,6 +231,7 @@ impl ManifestContents {
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
             wal_end: scalars.wal_end,
+            inherited_seq: scalars.inherited_seq,
             has_compact_wal: marker != scalars.mark,
             marker,
             file: None,
@@ -404,6 +408,7 @@ impl<'a> Found<'a> {
             settled: None,
             position,
             wal_end: None,
+            inherited_seq: None,
             marker: None,
             has_compact_wal: false,
             file: None,
@@ -916,6 +921,7 @@ impl<E: Env> Parts<'_, E> {
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),
             is_dormant: AtomicBool::new(false),
+            files_due_ms: AtomicU64::new(0),
             prefix_filters: SortedMap::new(),
             identity: Arc::default(),
             tree,

@@ -121,7 +121,7 @@ pub(in crate::lsm) enum DataFile<E: Env> {
 
 impl<E: Env> DataFile<E> {
     /// Returns the current files of all keyspaces.
-    fn all(core: &Core<E>) -> Vec<DataFile<E>> {
+    pub(in crate::lsm) fn all(core: &Core<E>) -> Vec<DataFile<E>> {
         let mut files = Vec::new();
         for version in core.versions() {
             files.extend(version.tables().map(|(_, table)| DataFile::Table(Arc::clone(table))));
@@ -152,7 +152,14 @@ impl<E: Env> DataFile<E> {
         }
     }
 
-    fn path_and_bytes(&self) -> (&Path, u64) {
+    pub(super) fn handle(&self) -> &<E::Disk as Disk>::File {
+        match self {
+            DataFile::Table(table) => &table.file,
+            DataFile::Values(file) => &file.file,
+        }
+    }
+
+    pub(super) fn path_and_bytes(&self) -> (&Path, u64) {
         match self {
             DataFile::Table(table) => (table.path(), table.info().file_bytes),
             DataFile::Values(file) => (file.path(), file.info().file_bytes),

@@ -108,6 +108,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// Whether the flush thread is in or near its long sleep and must be [woken](Self::wake_flusher). Only changed
     /// under the state lock.
     pub(super) is_dormant: AtomicBool,
+    /// When [`check_files`](Self::check_files) next looks beyond the WAL, in monotonic milliseconds.
+    pub(in crate::lsm) files_due_ms: AtomicU64,
     /// Identifies which engine a handle belongs to, by pointer equality.
     pub(in crate::lsm) identity: Arc<()>,
     /// The default keyspace.
@@ -727,6 +729,7 @@ impl<E: Env> Core<E> {
         manifest: &mut MutexGuard<'_, E, Manifest<E>>,
         marker: Option<Mark>,
     ) -> Result<()> {
+        self.or_poison(manifest.check_not_overwritten(&self.dir, self.options.encryption.as_ref()))?;
         let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
         let edit = {
             let wal_end = Some(self.log.durable_content_end());
@@ -736,6 +739,7 @@ impl<E: Env> Core<E> {
             VersionEdit {
                 next_file: Some(self.next_file.load(Ordering::Relaxed)),
                 last_seq: Some(last_seq),
+                inherited_seq: Some(self.inherited_seq),
                 wal_lsn: Some(wal_lsn),
                 wal_end,
                 next_keyspace: Some(state.next_keyspace),

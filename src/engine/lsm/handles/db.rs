@@ -555,8 +555,7 @@ impl<E: Env> Engine<E> {
         self.core().recovery
     }
 
-    /// Returns the last commit before this open if the MANIFEST did not record the end of the WAL, which is the case
-    /// after any release before 0.6.0. Otherwise returns 0.
+    /// Returns the last commit that may be from a release before 0.6.0. It advances whenever such a release has written.
     pub(crate) fn inherited_seq(&self) -> SeqNum {
         self.core().inherited_seq
     }

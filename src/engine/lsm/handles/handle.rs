@@ -11,6 +11,7 @@ use crate::base::{Error, ErrorKind, Result, while_dropping};
 use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::Options;
+use crate::lsm::core::scrub::DataFile;
 use crate::lsm::core::state::Core;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -88,10 +89,11 @@ impl<E: Env> EngineHandle<E> {
         let _ = core.trim_idle_log();
         let closed = core.log.close();
         let recorded = core.record_close();
+        let complete = core.flag_missing(&DataFile::all(core));
         core.dir_locks.lock().clear();
         core.stop_watches(closed.as_ref().map_or_else(Error::poisoned, |()| Error::closed()));
         core.events.close();
-        closed.and(recorded).and(flushed)
+        closed.and(recorded).and(complete).and(flushed)
     }
 
     /// Waits for a closing engine's commits, threads and compactions to finish.

@@ -2,6 +2,7 @@
 #![cfg(unix)]
 #![expect(clippy::disallowed_methods, reason = "the tests act as an operator")]
 
+use crate::lsm::files::file_names::FileType;
 use crate::{ColdStorage, DB, Durability, Error, Options, Result, WriteBatch, WriteOptions};
 use std::collections::BTreeMap;
 use std::fs;
@@ -169,4 +170,74 @@ fn exchanged_contents_are_untouched() {
 
     assert!(files(&dir) == restored);
     assert_eq!(count(&DB::open(&aside, options(None)).unwrap()), 4);
+}
+
+/// Overwrites files in place, as `cp -a from/. to/` does.
+fn copy_over(from: &Path, to: &Path) {
+    for (path, bytes) in files(from) {
+        let target = to.join(path.strip_prefix(from).unwrap());
+        fs::create_dir_all(target.parent().unwrap()).unwrap();
+        fs::write(target, bytes).unwrap();
+    }
+}
+
+#[test]
+fn writes_and_close_fail_after_files_are_copied_over_the_database() {
+    let sources: [fn(&DB, &Path); 4] = [
+        |db, copy| db.checkpoint(copy).map(drop).unwrap(),
+        |db, copy| {
+            let backups = copy.with_extension("backups");
+            db.backup(&backups).unwrap();
+            crate::backup::restore(&backups, None, copy).unwrap();
+        },
+        |db, copy| copy_over(db.path(), copy),
+        |_, copy| DB::open(copy, Options::default()).unwrap().put("other", "database").unwrap(),
+    ];
+    for (case, (source, flushes)) in sources.into_iter().flat_map(|it| [(it, false), (it, true)]).enumerate() {
+        let root = tempfile::tempdir().unwrap();
+        let [dir, copy] = ["data", "copy"].map(|name| root.path().join(name));
+        let db = DB::open(&dir, Options::default()).unwrap();
+        put_synced(&db).unwrap();
+        source(&db, &copy);
+        db.put([1], "after the copy").unwrap();
+        if flushes {
+            fill(&db, 2..30);
+        }
+
+        copy_over(&copy, &dir);
+        db.core().files_due_ms.store(0, std::sync::atomic::Ordering::Relaxed);
+        db.check_files();
+        let error = put_synced(&db).expect_err(&format!("case {case} must fail"));
+        assert!(error.is_deleted(), "case {case}: {error}");
+        db.close().unwrap_err();
+        assert_eq!(fs::read(dir.join("CURRENT")).unwrap(), fs::read(copy.join("CURRENT")).unwrap(), "case {case}");
+    }
+}
+
+#[test]
+fn a_deleted_table_is_reported_and_a_discard_rewrites_it_without_loss() {
+    for discards in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let db = DB::open(&root, options(None)).unwrap();
+        fill(&db, 0..30);
+        db.put([30], vec![7; 1 << 20]).unwrap();
+        db.force_compaction().unwrap();
+        let mut victims = Vec::from_iter(files(root.path()).into_keys());
+        victims.retain(|path| FileType::parse(path.file_name().unwrap()).number().is_some());
+        victims.retain(|path| path.parent() == Some(root.path()) && path.extension().is_some());
+        for victim in &victims {
+            fs::remove_file(victim).unwrap();
+        }
+
+        if !discards {
+            assert!(db.close().unwrap_err().to_string().contains("the file is missing"));
+            continue;
+        }
+        db.core().files_due_ms.store(0, std::sync::atomic::Ordering::Relaxed);
+        db.check_files();
+        assert_eq!(db.corruption_errors().len(), victims.len());
+        assert!(db.discard_corrupt_values().unwrap().is_empty() && db.corruption_errors().is_empty());
+        db.close().unwrap();
+        assert_eq!(count(&DB::open(&root, options(None)).unwrap()), 31);
+    }
 }

@@ -448,6 +448,7 @@ impl Edits {
             let scalars = &mut replayed.scalars;
             scalars.next_file = edit.next_file.or(scalars.next_file);
             scalars.last_seq = edit.last_seq.or(scalars.last_seq);
+            scalars.inherited_seq = edit.inherited_seq.or(scalars.inherited_seq);
             scalars.wal_lsn = edit.wal_lsn.or(scalars.wal_lsn);
             scalars.wal_end = edit.wal_end.or(scalars.wal_end);
             scalars.next_keyspace = edit.next_keyspace.or(scalars.next_keyspace);

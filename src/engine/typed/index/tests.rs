@@ -129,6 +129,8 @@ fn each_build_verifies_once_unless_another_has_run_since() {
     let db = DB::builder(&dir).open().unwrap();
     db.flush().unwrap();
     db.checkpoint(copy.path().join("db")).unwrap();
+    // A process that does not open the map must not make the stamp valid again.
+    drop(DB::builder(copy.path().join("db")).open().unwrap());
     DB::builder(copy.path().join("db")).open().unwrap().migrate(NAMES).with(counting).open().unwrap();
     assert_eq!(CALLS.load(Relaxed), 1000);
 }

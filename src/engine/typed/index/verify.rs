@@ -38,7 +38,7 @@ pub(super) struct Verdict {
 
 impl IndexSchema {
     /// Returns the stamp for this build's functions on the index keyspaces `ids`. Earlier releases write without
-    /// updating the stamp, so it also depends on whether one has just had the database.
+    /// updating the stamp, so it also depends on the last commit that may be theirs.
     pub(super) fn stamp<E: Env>(&self, db: &Engine<E>, ids: &[u32]) -> u64 {
         let code = self.code_id.get_or_init(|| {
             let functions = Vec::from_iter(self.specs.iter().map(|spec| spec.source.function));

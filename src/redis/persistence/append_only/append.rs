@@ -63,14 +63,19 @@ impl<E: Env> AppendFile<E> {
         AppendFile { env, file, path, bytes, broken: None, sync_error }
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Records that the file was renamed.
     pub(super) fn renamed(&mut self, path: &Path) {
         self.path = path.to_path_buf();
     }
 
-    /// Fails if the file has been deleted.
+    /// Fails if the file has been deleted or overwritten.
     pub(super) fn check(&self) -> Result<()> {
-        self.env.disk().check_file(&self.file, &self.path).map_err(|error| Error::io("write", &self.path, error))
+        let checked = self.env.disk().check_file(&self.file, &self.path, self.bytes);
+        checked.map_err(|error| Error::io("write", &self.path, error))
     }
 
     /// Returns the length of the file.

@@ -35,7 +35,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
 use crate::planted;
 use aidb_engine::internal::hold_and_lock;
-use aidb_engine::internal::{ErrorExt, write_beside};
+use aidb_engine::internal::{ErrorExt, deleted_error, write_beside};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -398,18 +398,44 @@ impl<E: Env> CommandLog<E> {
         let synced = sync().inspect_err(|error| {
             self.writer.lock().stopped.get_or_insert_with(|| (number, error.clone()));
         });
-        synced.and_then(|()| self.check_files()).and(annotated).map(|()| bytes)
+        synced.and_then(|()| self.check_current()).and(annotated).map(|()| bytes)
     }
 
-    /// Stops the log if its current increment or its directory has been deleted. Every sync checks this too.
+    /// Stops the log if its directory or any of its files has been deleted or overwritten.
     ///
     /// # Errors
-    /// Names what was deleted. Appends then fail until the log is rewritten, which requires the directory.
+    /// Names what was lost. Appends then fail until the log is rewritten, which requires the directory.
     pub fn check_files(&self) -> Result<()> {
+        self.check_current()?;
+        // A rewrite that holds the lock is about to replace the earlier files.
+        let Some(manifest) = self.manifest.try_lock() else { return Ok(()) };
+        let is_new = self.writer.lock().file.path().as_os_str().as_encoded_bytes().ends_with(TEMP_SUFFIX.as_bytes());
+        match if is_new { None } else { self.lost_file(&manifest) } {
+            Some(path) => Err(self.writer.lock().stop(Error::io("write", &path, deleted_error(&path)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a file that is missing, or the manifest if it does not list the current files.
+    fn lost_file(&self, manifest: &Manifest) -> Option<PathBuf> {
+        let path = self.paths.manifest();
+        let is_listed = match crate::env::read_file(self.env.disk(), &path) {
+            // A failed rewrite may have added a base, but it keeps the last increment.
+            Ok(bytes) => Manifest::decode(&path, &bytes)
+                .is_ok_and(|stored| manifest.increments.last().is_none_or(|last| stored.increments.contains(last))),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        if !is_listed {
+            return Some(path);
+        }
+        let mut parts = manifest.base.iter().chain(&manifest.increments).map(|part| self.paths.dir().join(&part.name));
+        parts.find(|part| matches!(len(self.env.disk(), part), Ok(None)))
+    }
+
+    /// The part of [`check_files`](Self::check_files) that every sync needs.
+    fn check_current(&self) -> Result<()> {
         let writer = &mut *self.writer.lock();
-        writer.file.check().inspect_err(|error| {
-            writer.stopped.get_or_insert_with(|| (writer.number, error.clone()));
-        })
+        writer.file.check().map_err(|error| writer.stop(error))
     }
 
     /// Syncs the current increment. A stopped log is skipped, because the rewrite will discard its failed increment.
@@ -561,6 +587,12 @@ impl<E: Env> CommandLog<E> {
 }
 
 impl<E: Env> WriterState<E> {
+    /// Refuses appends until the log is rewritten, and returns `error`.
+    fn stop(&mut self, error: Error) -> Error {
+        self.stopped.get_or_insert_with(|| (self.number, error.clone()));
+        error
+    }
+
     fn check_not_stopped(&self) -> Result<()> {
         match &self.stopped {
             Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, StoppedError(error.to_string()))),

@@ -395,6 +395,35 @@ fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
 }
 
 #[test]
+#[cfg(unix)]
+fn a_deleted_or_overwritten_file_stops_the_log_until_it_is_rewritten() {
+    for (victim, is_deleted) in
+        [("1.base.aof", true), ("manifest", true), ("manifest", false), ("2.incr.aof", true), ("2.incr.aof", false)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let victim = dir.path().join(format!("appendonlydir/appendonly.aof.{victim}"));
+        let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+        let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
+        let rewrite = |base: &str| {
+            let switched = log.switch(log.prepare().unwrap()).unwrap();
+            fs::write(&switched.base, encode(base)).unwrap();
+            log.finish(switched, false).unwrap();
+        };
+        let older = fs::read(&victim).unwrap_or_default();
+        rewrite("SET a 1");
+        set("b").unwrap();
+        log.check_files().unwrap();
+
+        if is_deleted { fs::remove_file(&victim) } else { fs::write(&victim, older) }.unwrap();
+        assert!(log.check_files().is_err() && set("c").is_err(), "{victim:?}");
+        rewrite("SET a 1; SET b 1");
+        set("d").unwrap();
+        log.check_files().unwrap();
+        assert_eq!(load(dir.path(), true).unwrap().0.strings.len(), 3);
+    }
+}
+
+#[test]
 fn replaced_dataset_blocks_appends_until_rewrite() {
     let dir = tempfile::tempdir().unwrap();
     let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();

@@ -51,7 +51,8 @@
 //!
 //! If the wall clock differed from the TTL clock, field 13 appears twice and the first one holds the wall clock.
 //! If field 3 appears twice, the first one holds a position up to which the log was durable, and shows that a log exists.
-//! Releases before 0.6.0 use only the second.
+//! If field 2 appears twice, the first one holds the last commit that may be from a release before 0.6.0.
+//! Those releases use only the second of each, and drop the first when they open the database.
 //!
 //! **Format marker.** If the data requires a minimum release, the first record ends with a dummy table: file number 0,
 //! in level 0 of keyspace 0, in the cold directory. Its smallest key is the release number, and its largest key is `~`
@@ -102,6 +103,8 @@ pub struct VersionEdit {
     pub next_file: Option<u64>,
     /// Every commit up to this sequence number has been flushed to tables.
     pub last_seq: Option<SeqNum>,
+    /// Every later commit was made by release 0.6.0 or newer. Only stored together with `last_seq`.
+    pub inherited_seq: Option<SeqNum>,
     /// The log position at which recovery starts replaying the commits after `last_seq`.
     pub wal_lsn: Option<Lsn>,
     /// The WAL exists, and is durable up to this position. Only stored together with `wal_lsn`.
@@ -146,6 +149,7 @@ impl VersionEdit {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let scalars = [
             (1, self.next_file),
+            (2, self.last_seq.and(self.inherited_seq).map(|seq| seq.0)),
             (2, self.last_seq.map(|seq| seq.0)),
             (3, self.wal_lsn.and(self.wal_end).map(|lsn| lsn.0)),
             (3, self.wal_lsn.map(|lsn| lsn.0)),
@@ -177,7 +181,7 @@ impl VersionEdit {
         while let Some(tag) = decoder.u8() {
             let parsed = match tag {
                 1 => decoder.varint().map(|number| edit.next_file = Some(number)),
-                2 => decode_seq(&mut decoder).map(|seq| edit.last_seq = Some(seq)),
+                2 => decode_seq(&mut decoder).map(|seq| edit.inherited_seq = edit.last_seq.replace(seq)),
                 3 => decoder.varint().map(|lsn| edit.wal_end = edit.wal_lsn.replace(Lsn(lsn))),
                 4 => decode_removed(&mut decoder).map(|removed| edit.tree().removed.push(removed)),
                 5 => decode_added(&mut decoder).map(|added| edit.tree().added.push(added)),
@@ -665,6 +669,7 @@ mod tests {
             last_seq: Some(SeqNum(3)),
             wal_lsn: Some(Lsn(4096)),
             wal_end: Some(Lsn(8192)),
+            inherited_seq: None,
             next_keyspace: Some(2),
             clock: Some(1 << 50),
             wall: Some(1 << 40),
@@ -710,11 +715,17 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_wal_precedes_the_replay_position_so_that_older_releases_ignore_it() {
-        let edit = VersionEdit { wal_lsn: Some(Lsn(8)), wal_end: Some(Lsn(96)), ..VersionEdit::default() };
+    fn new_fields_come_first_so_that_older_releases_ignore_them() {
+        let edit = VersionEdit {
+            last_seq: Some(SeqNum(7)),
+            inherited_seq: Some(SeqNum(5)),
+            wal_lsn: Some(Lsn(8)),
+            wal_end: Some(Lsn(96)),
+            ..VersionEdit::default()
+        };
         let mut bytes = Vec::new();
         edit.encode(&mut bytes);
-        assert_eq!(bytes, [3, 96, 3, 8]);
+        assert_eq!(bytes, [2, 5, 2, 7, 3, 96, 3, 8]);
         assert_eq!(VersionEdit::decode(&bytes), Ok(edit));
     }
 

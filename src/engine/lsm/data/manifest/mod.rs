@@ -17,6 +17,7 @@ use self::format::{VersionEdit, decode_current, decode_file, encode_current, enc
 use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::CurrentEnv;
+use crate::env::disk::deleted_error;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
 use crate::log::Lsn;
 use crate::lsm::config::knobs;
@@ -130,6 +131,7 @@ impl<E: Env> Manifest<E> {
             orphans,
             failed,
         };
+        manifest.check_file().map_err(|error| Error::io("write", &manifest.path, error))?;
         Ok(PendingManifest { manifest, dir: dir.to_path_buf(), current })
     }
 
@@ -231,7 +233,22 @@ impl<E: Env> Manifest<E> {
     fn sync_records(&self) -> std::io::Result<()> {
         planted!(self.env, "manifest_not_synced" => return Ok(()));
         self.file.sync(SyncKind::Data)?;
-        self.env.disk().check_file(&self.file, &self.path)
+        self.check_file()
+    }
+
+    fn check_file(&self) -> std::io::Result<()> {
+        self.env.disk().check_file(&self.file, &self.path, self.end)
+    }
+
+    /// Fails if intact files of another database, or older ones of this database, have been copied over `CURRENT` or the
+    /// MANIFEST. Corrupt files pass, because a new MANIFEST repairs them.
+    pub(in crate::lsm) fn check_not_overwritten(&self, dir: &Path, keys: Option<&KeyRing>) -> Result<()> {
+        let Ok(current) = read_current(&self.env, dir) else { return Ok(()) };
+        let has_changed = current != self.file_no || self.check_file().is_err();
+        if has_changed && read_manifest(&self.env, dir, current, keys).is_ok() {
+            return Err(Error::io("write", &self.path, deleted_error(dir)));
+        }
+        Ok(())
     }
 
     /// Extends the file to fit a record that is `bytes` long.

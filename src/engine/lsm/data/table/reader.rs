@@ -48,7 +48,7 @@ const STACK_BLOCK_BYTES_MAX: usize = 3584;
 /// An open table.
 pub struct Table<E: Env> {
     pub(super) env: E,
-    pub(super) file: <E::Disk as Disk>::File,
+    pub(in crate::lsm) file: <E::Disk as Disk>::File,
     path: PathBuf,
     pub(super) cache: BlockCache,
     footer_offset: u64,

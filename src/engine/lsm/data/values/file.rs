@@ -53,7 +53,7 @@ pub type SeeRecord<'a> = &'a mut dyn FnMut(Reference, &[u8], &[u8]) -> Result<()
 /// An open blob file.
 pub struct ValueFile<E: Env> {
     env: E,
-    file: <E::Disk as Disk>::File,
+    pub(in crate::lsm) file: <E::Disk as Disk>::File,
     path: PathBuf,
     cache: BlockCache,
     info: ValueFileInfo,

@@ -129,6 +129,7 @@ impl<E: Env> LiveFiles<E> {
             last_seq: Some(self.position.seq),
             wal_lsn: Some(Lsn(0)),
             wal_end: None,
+            inherited_seq: None,
             next_keyspace: Some(self.next_keyspace),
             clock: self.clock.0,
             wall: self.clock.1,

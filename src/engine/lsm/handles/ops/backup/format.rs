@@ -455,6 +455,7 @@ mod tests {
                 last_seq: Some(SeqNum(7)),
                 wal_lsn: Some(Lsn(0)),
                 wal_end: None,
+                inherited_seq: None,
                 next_keyspace: Some(3),
                 clock: None,
                 wall: None,

@@ -111,6 +111,7 @@ pub(super) fn write<E: Env>(
         last_seq: Some(if log_is_intact { scan.position.seq } else { last_seq }),
         wal_lsn: Some(if log_is_intact { scan.position.lsn } else { Lsn(0) }),
         wal_end: if log_is_intact { scan.wal_end } else { None },
+        inherited_seq: None,
         next_keyspace: Some(scan.next_keyspace),
         clock,
         wall,
