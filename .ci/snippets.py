@@ -2,10 +2,14 @@
 """Type-checks the manual's Rust examples against the `Cargo.toml` snippets on the same page.
 
 Usage: .ci/snippets.py [PAGE.md ...]
+       .ci/snippets.py --release CHECKOUT
 
 Cargo unifies features across a workspace, so a doctest can compile although a reader who copies it gets an error.
 This script checks each page as a standalone crate. As in rustdoc, `main` is optional, hidden lines are compiled, and
 `ignore` blocks are skipped. Only blocks that contain a test or use `aidb_sim` get the dev-dependencies.
+
+`--release` checks the manual of an earlier release against these sources. An example may fail only if
+`.ci/breaks.toml` lists it, with words from its upgrade step in the changelog.
 """
 
 import copy
@@ -27,6 +31,19 @@ OWN_CRATES = {"aidb": ROOT, "aidb-sim": ROOT / "sim"}
 # The manual assumes that the repository is checked out next to the reader's crate.
 CHECKOUT = "../aidb"
 DEPENDENCY_TABLES = ("dependencies", "dev-dependencies")
+
+# What a page without a snippet of its own assumes.
+DEFAULT_SNIPPET = """
+aidb = { path = "../aidb" }
+postcard-schema = { version = "1", features = ["derive"] }
+serde = { version = "1", features = ["derive"] }
+tempfile = "3"
+tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+"""
+DEFAULT_DEV_SNIPPET = """
+[dev-dependencies]
+aidb-sim = { path = "../aidb/sim", default-features = false }
+"""
 
 BLOCK = re.compile(r"^ *```(?P<tags>[^\n]*)\n(?P<code>.*?)^ *```|`(?P<inline>aidb = \{[^`]*\})`", re.M | re.S)
 DECLARES_DEPENDENCY = re.compile(r"^(\[(dev-)?dependencies|aidb(-sim)? *=)", re.M)
@@ -64,7 +81,7 @@ def add_snippet(manifest: Table, text: str) -> None:
 
 
 def parse_page(text: str) -> list[Crate]:
-    """Returns the crates that a page describes, or none if it declares no dependency."""
+    """Returns the crates that a page describes."""
     crates = [Crate()]
     for block in BLOCK.finditer(text):
         language, *tags = re.split(r"[, ]+", "toml" if block["inline"] else block["tags"])
@@ -75,7 +92,11 @@ def parse_page(text: str) -> list[Crate]:
             add_snippet(crates[-1].manifest, code)
         elif language == "rust" and not {"ignore", "compile_fail"} & set(tags):
             crates[-1].examples[text.count("\n", 0, block.start()) + 2] = code
-    return [crate for crate in crates if crate.manifest]
+    if not crates[0].manifest:
+        for snippet in (DEFAULT_SNIPPET, DEFAULT_DEV_SNIPPET):
+            add_snippet(crates[0].manifest, snippet)
+        return [crate for crate in crates if crate.examples]
+    return crates
 
 
 def source_file(example: str, line: int) -> str:
@@ -94,8 +115,8 @@ def to_toml(value: object) -> str:
     return json.dumps(value)
 
 
-def check(name: str, crate: Crate) -> bool:
-    """Writes the crate to disk and returns whether it compiles."""
+def check(name: str, crate: Crate) -> set[int]:
+    """Writes the crate to disk and returns the lines of the examples that do not compile, or 0 for its manifest."""
     directory = TARGET / "snippets" / name
     shutil.rmtree(directory, ignore_errors=True)
 
@@ -127,31 +148,49 @@ def check(name: str, crate: Crate) -> bool:
         (directory / path).parent.mkdir(parents=True, exist_ok=True)
         (directory / path).write_text(text)
 
-    cargo = ["cargo", "check", "--quiet", "--keep-going", f"--target-dir={TARGET}"]
-    runs = [targets for targets in (binaries, tests) if targets] or [["--all-targets"]]
-    return all(subprocess.run(cargo + targets, cwd=directory, check=False).returncode == 0 for targets in runs)
+    cargo = ["cargo", "check", "--quiet", "--keep-going", "--message-format=json-render-diagnostics"]
+    failed = set(crate.examples) | {0}
+    for targets in [targets for targets in (binaries, tests) if targets] or [["--lib"]]:
+        command = [*cargo, f"--target-dir={TARGET}", *targets]
+        output = subprocess.run(command, cwd=directory, check=False, stdout=subprocess.PIPE, text=True).stdout
+        for message in map(json.loads, output.splitlines()):
+            if message["reason"] == "compiler-artifact" and Path(message["manifest_path"]).parent == directory:
+                target = message["target"]["name"]
+                failed.discard(int(target.removeprefix("line_")) if target.startswith("line_") else 0)
+    return failed
+
+
+def failing_examples(root: Path, pages: list[Path]) -> set[str]:
+    """Returns `PAGE:LINE` for each example that does not compile."""
+    failed: set[str] = set()
+    checked = 0
+    for page in pages or [root / "README.md", root / "sim/README.md", *sorted(root.glob("docs/**/*.md"))]:
+        label = os.path.relpath(page, root)
+        for number, crate in enumerate(parse_page(page.read_text()), 1):
+            lines = check(re.sub(r"\W+", "-", f"page-{label.lower()}-{number}"), crate)
+            print(f"{label}: of the examples at lines {list(crate.examples)}, {sorted(lines)} fail", flush=True)
+            failed |= {f"{label}:{line}" for line in lines}
+            checked += 1
+    if not checked:
+        sys.exit("FAILED: found no example")
+    return failed
 
 
 def main() -> int:
-    manual = [ROOT / "README.md", ROOT / "sim/README.md", *sorted(ROOT.glob("docs/**/*.md"))]
-    results = []
-    for page in [Path(argument) for argument in sys.argv[1:]] or manual:
-        label = os.path.relpath(page, ROOT)
-        try:
-            crates = parse_page(page.read_text())
-        except (OSError, tomllib.TOMLDecodeError) as error:
-            print(f"FAILED: {label}: {error}", flush=True)
-            results.append(False)
-            continue
+    breaks: dict[str, str] = {}
+    if sys.argv[1:2] == ["--release"]:
+        breaks = tomllib.loads((ROOT / ".ci/breaks.toml").read_text())
+        failed = failing_examples(Path(sys.argv[2]), [])
+    else:
+        failed = failing_examples(ROOT, [Path(argument) for argument in sys.argv[1:]])
 
-        for number, crate in enumerate(crates, 1):
-            passed = check(re.sub(r"\W+", "-", f"page-{label.lower()}-{number}"), crate)
-            print(f"{'ok' if passed else 'FAILED'}: {label}, examples at lines {list(crate.examples)}", flush=True)
-            results.append(passed)
-
-    if not results:
-        print("FAILED: found no Cargo.toml snippet that declares a dependency")
-    return 0 if results and all(results) else 1
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    problems = [f"{place} does not compile" for place in sorted(failed - breaks.keys())]
+    problems += [f"{place} compiles, but is listed as a break" for place in sorted(breaks.keys() - failed)]
+    problems += [f"the changelog lacks the step for {place}" for place, step in breaks.items() if step not in changelog]
+    for problem in problems:
+        print(f"FAILED: {problem}")
+    return 1 if problems else 0
 
 
 if __name__ == "__main__":

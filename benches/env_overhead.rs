@@ -10,10 +10,10 @@
 #![allow(clippy::disallowed_methods, reason = "compares with the operating system itself")]
 #![allow(missing_docs, reason = "criterion's macros make items without them")]
 
-use aidb::base::checksum::crc32c;
 use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv};
-use aidb::log::format::{FRAME_BYTES, FrameHeader, SegmentHeader};
-use aidb::log::{Append, FrameKind, Log, LogOptions};
+use aidb_engine::base::checksum::crc32c;
+use aidb_engine::log::format::{FRAME_BYTES, FrameHeader, SegmentHeader};
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::fs::File;
 use std::hint::black_box;

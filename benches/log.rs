@@ -13,7 +13,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compares with the operating system itself")]
 
 use aidb::env::StdEnv;
-use aidb::log::{Append, FrameKind, Log, LogOptions};
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -31,7 +31,7 @@ fn open(dir: &Path, index: bool) -> Log<StdEnv> {
     Log::open(StdEnv, dir, options, &mut |_| Ok(())).unwrap().0
 }
 
-fn append(log: &Log<StdEnv>, record: &[u8]) -> aidb::log::Lsn {
+fn append(log: &Log<StdEnv>, record: &[u8]) -> aidb_engine::log::Lsn {
     let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &[record] };
     log.append(&append).unwrap().end
 }

@@ -3,14 +3,14 @@
 //! `cargo bench --bench table`. Keys are 16 digits in random order, values 100 bytes, unless the name says otherwise.
 #![allow(clippy::disallowed_methods, missing_docs, reason = "a benchmark runs outside every Env")]
 
-use aidb::base::hash::hash64;
-use aidb::base::key::{SeqNum, Tag, ValueKind};
 use aidb::env::StdEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::internal_iterator::{InternalIterator, MergingIterator};
-use aidb::lsm::memtable::{Memtable, SkipList, WideTable};
-use aidb::lsm::table::format::{Block, BlockBuilder, Filter, FilterBuilder, Index, IndexBuilder};
-use aidb::lsm::table::{Compression, Table, TableBuilder, TableOptions};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::internal_iterator::{InternalIterator, MergingIterator};
+use aidb_engine::lsm::memtable::{Memtable, SkipList, WideTable};
+use aidb_engine::lsm::table::format::{Block, BlockBuilder, Filter, FilterBuilder, Index, IndexBuilder};
+use aidb_engine::lsm::table::{Compression, Table, TableBuilder, TableOptions};
 use criterion::{Criterion, criterion_group, criterion_main};
 use std::collections::BTreeMap;
 use std::hint::black_box;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! AWS_ACCESS_KEY_ID=.. AWS_SECRET_ACCESS_KEY=.. AWS_REGION=.. \
-//!     cargo run --features s3 --example aof_s3 -- BUCKET [http://127.0.0.1:9000]
+//!     cargo run -p aidb --features s3 --example aof_s3 -- BUCKET [http://127.0.0.1:9000]
 //! ```
 //!
 //! The bucket must exist; the second argument is the address of a server other than AWS.
@@ -20,7 +20,7 @@ async fn main() -> aidb::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let Some(bucket) = arguments.next() else {
         println!(
-            "No bucket is named, so nothing was done: cargo run --features s3 --example aof_s3 -- BUCKET [ENDPOINT]"
+            "No bucket is named, so nothing was done: cargo run -p aidb --features s3 --example aof_s3 -- BUCKET [ENDPOINT]"
         );
         return Ok(());
     };

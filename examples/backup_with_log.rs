@@ -11,7 +11,6 @@
 
 use aidb::aof::{Aof, AofConfig, SegmentStatus};
 use aidb::env::StdEnv;
-use aidb::log::names::segment_name;
 use aidb::{DB, Options};
 use std::path::Path;
 use std::sync::RwLock;
@@ -50,7 +49,7 @@ impl Shop {
 
         // Without an archive, all sealed segments are local files.
         let sealed = segments.iter().filter(|segment| segment.status == SegmentStatus::Sealed);
-        let names = sealed.map(|segment| segment_name(segment.number));
+        let names = sealed.map(|segment| segment.file_name());
         let copied = copy(self.log.path(), &to.join("log"), names);
         self.log.unpin("backup")?;
         copied.map_err(|error| aidb::Error::io("copy the log to", to, error))

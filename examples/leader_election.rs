@@ -1,7 +1,7 @@
 //! Three processes elect a leader. That one is frozen, and its successor is killed. No two ever work at once.
 //!
 //! ```sh
-//! cargo run --no-default-features --features replicated-map --example leader_election
+//! cargo run -p aidb --features replicated-map --example leader_election
 //! ```
 //!
 //! The program starts itself three times. Each copy is a node and a candidate, and reports on its standard output.

@@ -1,7 +1,7 @@
 //! Three nodes take turns at a lock, and one of them stops while it has that. Waiting nodes sleep until their turn.
 //!
 //! ```sh
-//! cargo run --no-default-features --features replicated-map --example lease_lock
+//! cargo run -p aidb --features replicated-map --example lease_lock
 //! ```
 //!
 //! A holder may be paused beyond its lease, and not know. So the guarded write has the lock as its condition.

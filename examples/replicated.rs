@@ -1,7 +1,7 @@
 //! Three processes sell seats from one replicated map. The leader is killed halfway, and no seat is lost or sold twice.
 //!
 //! ```sh
-//! cargo run --no-default-features --features replicated-map --example replicated
+//! cargo run -p aidb --features replicated-map --example replicated
 //! ```
 //!
 //! The program starts itself three times. Each copy is a node, and takes requests on its standard input.

@@ -1,7 +1,7 @@
 //! A job queue whose workers sleep until there is work. The job of a worker that dies goes to another one.
 //!
 //! ```sh
-//! cargo run --no-default-features --features replicated-map --example work_queue
+//! cargo run -p aidb --features replicated-map --example work_queue
 //! ```
 //!
 //! | key | exists |

@@ -41,7 +41,7 @@
 //! | Append to a durable log of records | [`aof::Aof`] |
 //! | Share a map between machines, on Linux | `replicated::Replicated` |
 //! | Crash-test your application | the `aidb-sim` crate, which implements [`Env`](env::Env) |
-//! | Serve Redis clients | the `aikv` binary, or the `server` module |
+//! | Serve Redis clients | the `aikv` package |
 //!
 //! # Guarantees
 //! By default an acknowledged write survives a power loss; [`Durability`] has the faster levels. Recovery restores a
@@ -50,100 +50,41 @@
 //! write is acknowledged until the database is reopened.
 //!
 //! # Features
-//! Most applications want `default-features = false` and one codec. Without any features, the crate needs no tokio, serde
-//! or C compiler.
+//! Without any features, the crate needs no tokio, serde or C compiler.
 //!
 //! | Feature | Default | Adds |
 //! |---|---|---|
 //! | `serde-json` | yes | the `Json` codec |
 //! | `postcard` | yes | the `Postcard` codec |
 //! | `zstd` | yes | zstd compression through the C library; existing zstd data is readable without it |
-//! | `server` | yes | the `server` module and both binaries; includes `async`, `command`, `json` and `replicated` |
-//! | `jemalloc` | yes | the allocator of `aikv` on Linux; the library never sets an allocator |
-//! | `async` | with `server` | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] needs it only under tokio's paused clock |
-//! | `command` | with `server` | the server's data commands, and `persistence` for Redis RDB and AOF files |
-//! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
-//! | `replicated-map` | with `replicated` | the `replicated` module, on Linux; needs tokio and a C compiler |
-//! | `replicated` | with `server` | `replicated-map`, `cluster` and `command` |
-//! | `cluster` | with `replicated` | Raft without networking, on Linux; includes `command` |
+//! | `async` | yes | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] needs it only under tokio's paused clock |
+//! | `replicated-map` | no | the `replicated` module, on Linux; needs tokio and a C compiler |
 //! | `uuid` | no | `uuid::Uuid` as a map key |
-//! | `s3` | no | `aof::archive::s3`, which archives the record log to S3, and server backups in S3 |
-//!
-//! An application that embeds the server needs the following lines in its `Cargo.toml`. Without them, a script that
-//! returns many values trips a Lua assertion in debug builds.
-//!
-//! ```toml
-//! [profile.dev.package.lua-src]
-//! debug-assertions = false
-//! ```
-//!
-//! An embedded server also lacks the improved Lua string hash that the `aikv` binary links on Linux. Lua 5.1 hashes at
-//! most 32 bytes of a string, so a script that reads many long, nearly identical values can take quadratic time.
-//!
-//! # Stability
-//! Every released public path keeps compiling. That includes the items hidden from this documentation, which exist for
-//! the simulator and the fuzz targets and are not meant for applications.
+//! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 
-#[cfg(feature = "server")]
-pub mod server;
-
-// The `internal` modules of these crates are never re-exported, so that they do not become released API.
-#[doc(inline)]
-pub use aidb_engine::{aof, async_db, buggify, env, key_enum, key_newtype, lsm, sometimes, typed};
-#[cfg(feature = "async")]
-#[doc(inline)]
-pub use aidb_engine::{async_aof, storage_engine};
-#[doc(hidden)]
-pub use aidb_engine::{base, log, planted};
-
-#[cfg(feature = "command")]
-#[doc(inline)]
-pub use aidb_command::persistence;
-#[cfg(feature = "command")]
-#[doc(hidden)]
-pub use aidb_command::{command, replication, repository, resp};
+mod library;
 
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
-#[doc(inline)]
-pub use aidb_cluster::replicated;
-#[cfg(feature = "runtime")]
-#[doc(hidden)]
-pub use aidb_cluster::runtime;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-#[doc(hidden)]
-pub use aidb_cluster::{cluster, raft};
-#[cfg(feature = "replicated")]
-#[doc(hidden)]
-pub use aidb_cluster::{failure, membership, verify_signatures};
+pub use library::replicated;
+pub use library::{aof, async_db, backup, env, lsm, typed};
 
-pub use async_db::AsyncWatcher;
-pub use async_db::{AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap};
-pub use base::key::SeqNum;
-pub use base::release::Release;
-pub use base::{Error, ErrorKind, Result};
-pub use log::KeyRing;
-pub use lsm::ops::{backup, repair::repair};
-pub use lsm::{
-    Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
-    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options,
-    ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
-    Value, WriteBatch, WriteOptions,
-};
-pub use lsm::{CompactionPause, CorruptValue, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
-#[cfg(feature = "async")]
-pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "serde-json")]
-pub use typed::Json;
+pub use aidb_engine::Json;
 #[cfg(feature = "postcard")]
-pub use typed::Postcard;
+pub use aidb_engine::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
-pub use typed::Unchecked;
-pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Sequence, Verified};
-pub use typed::{WatchEvent, Watcher};
-
-// This crate builds the server against the real operating system; see `runtime`.
-#[cfg(feature = "server")]
-use {env::StdEnv as HostEnv, runtime::Tokio as Host};
+pub use aidb_engine::Unchecked;
+pub use aidb_engine::{
+    AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap, AsyncWatcher, Builder, CheckpointReport, ColdStorage,
+    CommitInfo, CompactionPause, CompactionStyle, Compression, CorruptValue, Cursor, DB, DbIterator, Durability,
+    Engine, Entry, Error, ErrorKind, Index, IndexedMap, IngestBatch, IntegrityReport, KeyIterator, KeyRing, Keyspace,
+    KeyspaceOptions, KeyspaceStatistics, Map, MapDef, MemtableKind, MergeOperator, Options, Plain, PrefixFilter,
+    ReadOnly, Readable, Release, RepairOptions, RepairReport, Result, Savepoint, SeqNum, Sequence, Snapshot,
+    Statistics, Transaction, TransactionOptions, Value, Verified, WatchEvent, Watcher, WriteBatch, WriteOptions,
+    buggify, key_enum, key_newtype, repair, sometimes,
+};
+#[cfg(feature = "async")]
+pub use aidb_engine::{CompactionConfig, LSMStorageEngine, async_aof, storage_engine};
 
 /// Compiles the examples in the README and the library manual as doctests.
 #[cfg(doctest)]

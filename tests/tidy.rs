@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
-/// The directories of the crates below `aidb`.
-const LOWER_CRATES: &[&str] = &["src/engine", "src/backends", "src/redis", "src/consensus"];
+/// The directories of the crates below `aidb` and `aikv`.
+const LOWER_CRATES: &[&str] = &["src/engine", "src/redis", "src/consensus"];
 
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
@@ -107,7 +107,7 @@ fn with_crate_paths(line: &str) -> String {
     if !line.contains("aidb_") {
         return line.to_owned();
     }
-    let crates = ["aidb_engine::", "aidb_store::", "aidb_command::", "aidb_cluster::"];
+    let crates = ["aidb_engine::", "aidb_redis::", "aidb_consensus::"];
     crates.iter().fold(line.to_owned(), |line, name| line.replace(name, "crate::"))
 }
 
@@ -115,7 +115,7 @@ fn with_crate_paths(line: &str) -> String {
 /// simulator.
 fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     let module = in_crate(&source.path).split(['/', '.']).next().unwrap_or_default();
-    if ["bin", "internal", "lib", "precompiled"].contains(&module) {
+    if ["lib", "library", "precompiled"].contains(&module) || source.path.starts_with("src/server/bin/") {
         return Vec::new();
     }
     let Some(layer) = layers.iter().find(|layer| layer.module == module) else {
@@ -127,11 +127,14 @@ fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     }
 
     for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
-        let line = with_crate_paths(line);
+        // The server's own modules may have the same names as layers.
+        let line = with_crate_paths(&if module == "server" { line.replace("crate::", "") } else { line.to_owned() });
         for (at, _) in line.match_indices("crate::") {
             let named: String = line[at + 7..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
             let known = layers.iter().any(|layer| layer.module == named);
-            let is_for_tests = source.path.ends_with("tests.rs") && line[at..].starts_with("crate::log::test_env");
+            let is_test = source.path.ends_with("tests.rs") || source.path.contains("/tests/");
+            let is_for_tests = is_test && line[at..].starts_with("crate::log::test_env")
+                || is_test && module == "cluster" && ["command", "resp"].contains(&named.as_str());
             if known && !is_for_tests && named != module && !layer.below.contains(&named) {
                 offences.push(format!("{}:{}: {module} may not use {named}", source.path, number + 1));
             }
@@ -152,7 +155,7 @@ fn layer_rows(document: &str) -> Vec<Vec<&str>> {
 /// A server module may use only those in the `rows` above its own. `Server` itself counts as part of `commands`.
 fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/server/");
-    if path == "mod.rs" || path.ends_with("tests.rs") {
+    if ["lib.rs", "build.rs"].contains(&path) || path.starts_with("bin/") || path.ends_with("tests.rs") {
         return Vec::new();
     }
     inner_layers(source, "server", rows, |_| "commands")
@@ -245,7 +248,7 @@ fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<Strin
 /// Finds imports from the same or a later row within the module `top`. `home` maps a root item to its module.
 fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
     let path = in_crate(&source.path).strip_prefix(&format!("{top}/")).unwrap();
-    let root = format!("crate::{top}::");
+    let root = if top == "server" { "crate::".to_owned() } else { format!("crate::{top}::") };
     let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
     let module = path.split(['/', '.']).next().unwrap_or_default();
     let Some(own) = row_of(module) else { return vec![format!("{}: {module} has no layer", source.path)] };
@@ -320,7 +323,8 @@ fn thread_locals(source: &Source) -> Vec<String> {
 
 /// The server must reach its host through `host.rs`, so that the simulator can replay it. Unix sockets are exempt.
 fn around_the_host(source: &Source) -> Vec<String> {
-    if source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
+    let is_host = source.path == "src/server/host.rs" || source.path.starts_with("src/server/bin/");
+    if is_host || source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
         return Vec::new();
     }
 
@@ -381,18 +385,14 @@ fn direct_tracing(source: &Source) -> Vec<String> {
     found.map(|(number, _)| format!("{}:{number}: use the `logging::` macros instead", source.path)).collect()
 }
 
-/// Finds a `pub use` that would release an `internal` module, one of its items, or a whole crate that contains one.
-fn internal_exports(source: &Source) -> Vec<String> {
-    if source.path.split(['/', '.']).any(|part| part == "internal") {
-        return Vec::new();
-    }
-    let leaks = |path: &&str| {
-        let words: Vec<&str> = path.split([':', '{', '}', ',', ' ', '\n']).filter(|word| !word.is_empty()).collect();
-        let is_whole = matches!(words[..], [_] | [_, "*" | "as" | "self", ..]);
-        words.contains(&"internal") || path.starts_with("aidb_") && is_whole
+/// Finds an import of a whole crate of ours, after which a path would not show which crate it enters.
+fn crate_globs(source: &Source) -> Vec<String> {
+    let is_glob = |line: &str| {
+        let path = line.trim_start().trim_start_matches("pub ").strip_prefix("use aidb");
+        path.and_then(|path| path.split_once("::")).is_some_and(|(_, items)| items == "*;")
     };
-    let exports = source.text.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
-    exports.filter(leaks).map(|path| format!("{}: `pub use {path}` releases internal items", source.path)).collect()
+    let found = (1..).zip(source.text.lines()).filter(|(_, line)| is_glob(line));
+    found.map(|(number, _)| format!("{}:{number}: name the items of another crate", source.path)).collect()
 }
 
 /// Finds conditions on a command's name, which belong in its table row. A `match` may still select per-command code.
@@ -628,10 +628,10 @@ fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     // The command and engine layer names do not appear in public paths.
     let is_public = |part: &&str| !["types", "model", "files", "data", "handles"].contains(part);
     let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
-    // A format that no release has made public is reached through its crate's `internal` module.
-    let internal = |module: &str| format!("::internal::{}_format;", module.rsplit('/').next().unwrap_or(module));
-    let module = module.filter(|module| !code.contains(&internal(module)));
-    let import = module.map(|module| format!("use aidb::{}::format", public(module)));
+    let import = module.map(|module| match (module.strip_prefix("server/"), source.path.split('/').nth(1)) {
+        (Some(module), _) => format!("use aikv::{}::format", public(module)),
+        (None, dir) => format!("use aidb_{}::{}::format", dir.unwrap_or_default(), public(module)),
+    });
     let missing = import.filter(|import| !code.contains(import));
     missing.map(|import| format!("{}: no fuzz target has `{import}`", source.path)).into_iter().collect()
 }
@@ -707,7 +707,7 @@ fn workloads_do_not_use_the_released_types() {
 fn files_copied_into_packages_match_their_originals() {
     let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
     let mut copies = vec![("src/engine/base/test_scale.rs", "sim/src/base/test_scale.rs".to_owned())];
-    for dir in LOWER_CRATES.iter().chain(&["sim"]) {
+    for dir in LOWER_CRATES.iter().chain(&["src/server", "sim"]) {
         copies.extend(["LICENSE-APACHE", "LICENSE-MIT"].map(|name| (name, format!("{dir}/{name}"))));
     }
     for (original, copy) in copies {
@@ -721,8 +721,8 @@ fn lower_crates_keep_the_public_log_targets() {
 }
 
 #[test]
-fn internal_modules_are_not_reexported() {
-    hold(&["src", "sim/src"], internal_exports);
+fn no_crate_is_imported_whole() {
+    hold(&["src", "sim"], crate_globs);
 }
 
 #[test]
@@ -750,7 +750,7 @@ fn files_and_functions_are_small() {
 fn a_type_name_has_one_meaning() {
     // Binaries are exempt, because each subcommand has its own options type.
     let library: Vec<Source> =
-        sources(&["src"]).into_iter().filter(|source| !source.path.starts_with("src/bin")).collect();
+        sources(&["src"]).into_iter().filter(|source| !source.path.starts_with("src/server/bin")).collect();
     assert_none(&namesakes(&library));
 }
 
@@ -944,13 +944,20 @@ fn rules_detect_violations() {
     assert_eq!(layers("src/consensus/new.rs", ""), 1);
     let events = "tracing::warn!();\nuse tracing::info;\nlogging::warn!(a = tracing::field::Empty);";
     assert_eq!(direct_tracing(&planted("src/engine/x.rs", events)).len(), 2);
-    let exports = |tail| internal_exports(&planted("src/lib.rs", &format!("pub use aidb_engine{tail};"))).len();
-    assert_eq!(["", " as e", "::*", "::{\nenv, internal}", "::internal::A", "::env"].map(exports), [1, 1, 1, 1, 1, 0]);
+    assert_eq!(
+        crate_globs(&planted(
+            "src/lib.rs",
+            "pub use aidb_engine::*;
+use aidb_engine::env::*;"
+        ))
+        .len(),
+        1
+    );
     let rows = layer_rows("| `host`, `os` | low |\n| `storage` | data |\n| `commands` | high |");
     let within = |path: &str, text: &str| server_layers(&planted(path, text), &rows).len();
-    assert_eq!(within("src/server/storage/x.rs", "use crate::server::host::A;\nuse super::y::B;"), 0);
+    assert_eq!(within("src/server/storage/x.rs", "use crate::host::A;\nuse super::y::B;"), 0);
     assert_eq!(within("src/server/storage/mod.rs", "use super::{Server, commands::A, os};"), 2);
-    assert_eq!(within("src/server/host.rs", "use crate::server::os::A;"), 1);
+    assert_eq!(within("src/server/host.rs", "use crate::os::A;"), 1);
     assert_eq!(within("src/server/new.rs", ""), 1);
     let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
     let upwards = planted("src/redis/command/db/x.rs", "use crate::command::{Ctx, list, types};");

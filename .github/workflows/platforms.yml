@@ -18,7 +18,7 @@ jobs:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
       - run: rustup update stable
-      - run: cargo test --locked --no-default-features --no-fail-fast -p aidb -p aidb-engine -p aidb-sim --lib --test costs --example job_queue --example ledger
+      - run: cargo test --locked --no-default-features --no-fail-fast -p aikv -p aidb-engine -p aidb-sim --lib --test costs --example job_queue --example ledger
 
   # The two commands in the README's quick start.
   quick-start:

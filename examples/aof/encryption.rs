@@ -1,10 +1,10 @@
 //! Encrypts a log, rotates its key, and compresses archived segments. Run with `cargo run --example aof encryption`.
 #![allow(clippy::disallowed_methods, reason = "clears directories and looks at files, outside the log")]
 
+use aidb::aof::KeyRing;
 use aidb::aof::archive::FilesystemArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
 use aidb::env::StdEnv;
-use aidb::log::KeyRing;
 use std::path::Path;
 use std::sync::Arc;
 

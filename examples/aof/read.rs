@@ -1,9 +1,9 @@
 //! Reads a log: one record, a range, by time, the last ones. Run with `cargo run --example aof read`.
 #![allow(clippy::disallowed_methods, reason = "clears a directory, outside the log")]
 
+use aidb::aof::LogError;
 use aidb::aof::{Aof, AofConfig, CursorStart, Until};
 use aidb::env::StdEnv;
-use aidb::log::LogError;
 
 pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-read");

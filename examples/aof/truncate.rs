@@ -2,9 +2,9 @@
 //! `cargo run --example aof truncate`.
 #![allow(clippy::disallowed_methods, reason = "clears a directory and waits, outside the log")]
 
+use aidb::aof::LogError;
 use aidb::aof::{Aof, AofConfig, Retention};
 use aidb::env::StdEnv;
-use aidb::log::LogError;
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 1 << 20;

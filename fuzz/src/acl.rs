@@ -1,6 +1,6 @@
 //! `ACL SETUSER` rules and ACL files: a user round-trips through `ACL LIST`, and any request can be checked.
 
-use aidb::server::acl::{describe, dry_run, rewrite_file};
+use aikv::acl::{describe, dry_run, rewrite_file};
 
 /// Parses the first line of `input` as rules and the second as a request. Words are separated by spaces.
 pub fn rules(input: &[u8]) {

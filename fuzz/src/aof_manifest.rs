@@ -3,11 +3,11 @@
 //!
 //! The input to [`manifest`] is a sequence of commit payloads with one-byte length prefixes.
 
-use aidb::ErrorKind;
-use aidb::aof::manifest::format::{decode, encode};
-use aidb::aof::manifest::{Manifest, ManifestState};
-use aidb::log::test_env::TestEnv;
-use aidb::log::{Append, FrameKind, Log, LogOptions};
+use aidb_engine::ErrorKind;
+use aidb_engine::aof::manifest::format::{decode, encode};
+use aidb_engine::aof::manifest::{Manifest, ManifestState};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use std::path::Path;
 
 /// Decodes `input` as edits, and as the payloads of a manifest.

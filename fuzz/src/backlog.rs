@@ -1,10 +1,10 @@
 //! The on-disk replication backlog with arbitrary frames: either it is rejected, or a replica receives exactly the
 //! bytes that it is missing.
 
-use aidb::base::checksum::crc32;
-use aidb::log::test_env::TestEnv;
-use aidb::log::{Append, FrameKind, Log, LogOptions};
-use aidb::replication::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
+use aidb_engine::base::checksum::crc32;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
+use aidb_redis::replication::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
 use arbitrary::{Arbitrary, Unstructured};
 use std::path::Path;
 use std::sync::Arc;

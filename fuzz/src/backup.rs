@@ -1,10 +1,10 @@
 //! Backup manifests and logs: decoded data round-trips, and does not decode as part of another backup.
 
-use aidb::backup::{list_in, restore_in, verify_in};
-use aidb::env::{Disk, Env};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::ops::backup::format::{Manifest, seal};
-use aidb::repository::format::{BackupManifest, frame, frame_with_settings};
+use aidb_engine::backup::{list_in, restore_in, verify_in};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::ops::backup::format::{Manifest, seal};
+use aidb_redis::repository::format::{BackupManifest, frame, frame_with_settings};
 use std::path::Path;
 
 /// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains

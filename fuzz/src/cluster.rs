@@ -1,18 +1,21 @@
 //! Cluster log records, entry writes and messages: decoded data round-trips.
 
-use aidb::cluster::bus::format::{
+use aidb_consensus::cluster::bus::format::{
     Greeting, Hello, PassedClient, Status, decode_ask, decode_part_head, decode_published, decode_shard_published,
     encode_ask, encode_published, encode_shard_published, is_intact,
 };
-use aidb::cluster::bus::gossip::format::{Credentials, Gossip};
-use aidb::cluster::bus::request::format::{KeysReply, Outcome, decode_request, decode_together, encode_request};
-use aidb::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
-use aidb::cluster::metadata::format::{decode_users, encode_users};
-use aidb::cluster::metadata::{self, Seen, plan};
-use aidb::log::sealed::format::unseal;
-use aidb::raft::format::{Record, decode, put_entries, put_state};
-use aidb::raft::wire::format::{decode_messages, put_message};
-use aidb::raft::{Entry, EntryId};
+use aidb_consensus::cluster::bus::gossip::format::{Credentials, Gossip};
+use aidb_consensus::cluster::bus::request::format::{
+    KeysReply, Outcome, decode_request, decode_together, encode_request,
+};
+use aidb_consensus::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
+use aidb_consensus::cluster::metadata;
+use aidb_consensus::cluster::metadata::format::{decode_users, encode_users};
+use aidb_consensus::cluster::metadata::{Seen, plan};
+use aidb_consensus::raft::format::{Record, decode, put_entries, put_state};
+use aidb_consensus::raft::wire::format::{decode_messages, put_message};
+use aidb_consensus::raft::{Entry, EntryId};
+use aidb_engine::log::sealed::format::unseal;
 
 /// Decodes `input` as a frame of the log.
 pub fn log(input: &[u8]) {
@@ -92,7 +95,7 @@ pub fn message(input: &[u8]) {
         && len == body.len()
         && is_intact(head, body)
     {
-        assert_eq!(aidb::cluster::bus::format::part_head(kind, part, body), *head);
+        assert_eq!(aidb_consensus::cluster::bus::format::part_head(kind, part, body), *head);
     }
 }
 
@@ -112,7 +115,7 @@ pub fn request(input: &[u8]) {
         assert_eq!(encode_shard_published(channel, message), input);
     }
     let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
-    let keys = aidb::KeyRing::new(1, [(1, [7; 32])]).ok();
+    let keys = aidb_engine::KeyRing::new(1, [(1, [7; 32])]).ok();
     let sealed = [b"AIDBSEAL", input].concat();
     assert!(
         unseal(keys.as_ref(), "USERS".as_ref(), &sealed).is_err(),

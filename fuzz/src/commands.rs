@@ -1,7 +1,7 @@
 //! Append-only files and their manifests: any input is parsed or rejected, and parsed content round-trips.
 
-use aidb::persistence::append_only::format::{Found, parse, put_command};
-use aidb::persistence::append_only::manifest::Manifest;
+use aidb_redis::persistence::append_only::format::{Found, parse, put_command};
+use aidb_redis::persistence::append_only::manifest::Manifest;
 use std::path::Path;
 
 /// The maximum length of a manifest line.

@@ -1,10 +1,10 @@
 //! Arbitrary text as an `aikv` TOML file and command line. Accepted settings can be read with `CONFIG GET` and set
 //! again to the same values, and every rejection gives a reason.
 
-use aidb::log::test_env::TestEnv;
-use aidb::server::config::Config;
-use aidb::server::flags::{Invocation, parse};
-use aidb::server::parameters::PARAMETERS;
+use aidb_engine::log::test_env::TestEnv;
+use aikv::config::Config;
+use aikv::flags::{Invocation, parse};
+use aikv::parameters::PARAMETERS;
 use std::path::Path;
 
 /// Reads `input` as a settings file, and its lines as arguments.

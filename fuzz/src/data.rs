@@ -3,17 +3,16 @@
 //!
 //! The parser targets reuse their databases across inputs, and stop early if the first command rejects the input.
 
-use aidb::command::bloom::format::Chain;
-use aidb::command::db::Executed;
-use aidb::command::find_command;
-use aidb::command::json::format::Link;
-use aidb::command::replica::{StreamApplier, Target};
-use aidb::command::{Context, Databases, MemoryStore, Plan};
-use aidb::env::{Mutex, StdEnv};
-use aidb::persistence::rdb::module::{Field, ModuleId};
-use aidb::persistence::rdb::{end_payload, read_libraries};
-use aidb::replication::{AnnotatedPosition, Annotation, ReplicationId};
-use aidb::resp::{Encoder, Protocol};
+use aidb_engine::env::{Mutex, StdEnv};
+use aidb_redis::command::bloom::format::Chain;
+use aidb_redis::command::db::Executed;
+use aidb_redis::command::json::format::Link;
+use aidb_redis::command::replica::{StreamApplier, Target};
+use aidb_redis::command::{Context, Databases, MemoryStore, Plan, find_command};
+use aidb_redis::persistence::rdb::module::{Field, ModuleId};
+use aidb_redis::persistence::rdb::{end_payload, read_libraries};
+use aidb_redis::replication::{AnnotatedPosition, Annotation, ReplicationId};
+use aidb_redis::resp::{Encoder, Protocol};
 use std::sync::{Arc, LazyLock};
 
 /// Commands for which a large argument legitimately allocates hundreds of megabytes.

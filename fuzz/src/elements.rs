@@ -1,13 +1,13 @@
 //! Stored elements of strings, lists, hashes, sets, sorted sets and streams: decoded data round-trips.
 
-use aidb::command::format::Kind;
-use aidb::command::hyperloglog::format::RegisterRun;
-use aidb::command::list::format as list;
-use aidb::command::member_table::format as members;
-use aidb::command::packed::format as packed;
-use aidb::command::stream::format as stream;
-use aidb::command::string::format as string;
-use aidb::command::zset::format as zset;
+use aidb_redis::command::format::Kind;
+use aidb_redis::command::hyperloglog::format::RegisterRun;
+use aidb_redis::command::list::format as list;
+use aidb_redis::command::member_table::format as members;
+use aidb_redis::command::packed::format as packed;
+use aidb_redis::command::stream::format as stream;
+use aidb_redis::command::string::format as string;
+use aidb_redis::command::zset::format as zset;
 
 /// Decodes `input` as each kind of element. Its first byte is the length of the store key, and the value follows that
 /// key.

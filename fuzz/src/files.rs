@@ -1,15 +1,15 @@
 //! The small file formats in a database directory, and a whole engine with corruption in any of its files.
 
-use aidb::aof::record::format::Records;
-use aidb::base::checksum::crc32;
-use aidb::env::{Disk, Env};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cold::format::Mark;
-use aidb::lsm::crypt::format::KeyHeader;
-use aidb::lsm::identity::format::{Identity, decode_owners, encode_owners};
-use aidb::lsm::ops::repair::repair_in;
-use aidb::lsm::ttl::format as ttl;
-use aidb::{Durability, Engine, KeyRing, Options, RepairOptions};
+use aidb_engine::aof::record::format::Records;
+use aidb_engine::base::checksum::crc32;
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cold::format::Mark;
+use aidb_engine::lsm::crypt::format::KeyHeader;
+use aidb_engine::lsm::identity::format::{Identity, decode_owners, encode_owners};
+use aidb_engine::lsm::ops::repair::repair_in;
+use aidb_engine::lsm::ttl::format as ttl;
+use aidb_engine::{Durability, Engine, KeyRing, Options, RepairOptions};
 use arbitrary::{Arbitrary, Unstructured};
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
 //! Footers of sealed segments: decoded footers encode to the same bytes, and a lookup stays within the entries.
 
-use aidb::base::coding::get_u64;
-use aidb::log::index::STEP_BYTES;
-use aidb::log::index::format::{ENTRY_BYTES, FOOTER_FIXED_BYTES, Footer, footer_frame_bytes, footer_start};
+use aidb_engine::base::coding::get_u64;
+use aidb_engine::log::index::STEP_BYTES;
+use aidb_engine::log::index::format::{ENTRY_BYTES, FOOTER_FIXED_BYTES, Footer, footer_frame_bytes, footer_start};
 
 /// Decodes `input` as the payload of a FOOTER, and its end as the end of a segment. The first 8 bytes are the segment's
 /// base LSN.

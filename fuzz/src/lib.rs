@@ -4,55 +4,55 @@
 //! files and passes every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too.
 //! A function returns if its properties hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
 //!
-//! The features mirror those of `aidb`, so that a target builds only the part that it needs.
+//! The features let a target build only the crates that it needs. The tests include all of them.
 #![allow(clippy::disallowed_macros, reason = "`derive(Arbitrary)` uses a thread-local")]
 
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod acl;
 pub mod aof_manifest;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod backlog;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod backup;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
 pub mod cluster;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod commands;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod config;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod data;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod elements;
 pub mod files;
 pub mod index;
 pub mod log;
 pub mod manifest;
 pub mod object;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod psync;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
 pub mod raft;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod rdb;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod record;
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
 pub mod replicated;
-#[cfg(feature = "json")]
+#[cfg(any(test, feature = "redis"))]
 pub mod resp;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod resume;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod scratch;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod script;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod server;
 pub mod table;
-#[cfg(all(feature = "server", target_os = "linux"))]
+#[cfg(all(any(test, feature = "server"), target_os = "linux"))]
 pub mod texts;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 pub mod tls;
 pub mod typed;
 pub mod values;
@@ -63,7 +63,7 @@ pub type Check = fn(&[u8]);
 
 /// Every target by name.
 pub const TARGETS: &[(&str, Check)] = &[
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("resp_request", resp::request),
     ("wal_batch", wal::batch),
     ("aof_segment", log::segment),
@@ -79,78 +79,78 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("typed_shape", typed::shape),
     ("value_file", values::file),
     ("manifest", manifest::manifest),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("backup_manifest", backup::manifest),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("command_record", record::record),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("command_log", commands::log),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("raft_log", cluster::log),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("cluster_entry", cluster::entry),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("node_message", cluster::message),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("acl_rules", acl::rules),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("config", config::config),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("rdb", rdb::rdb),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("psync", psync::handshake),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("command_args", data::arguments),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("restore", data::restore),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("json_document", data::json_document),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("json_path", data::json_path),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("json_cbor", data::json_cbor),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("json_leaves", data::json_leaves),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("bloom", data::bloom),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("hyperloglog", data::hyperloglog),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("master_stream", data::master),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_json", script::json),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_msgpack", script::msgpack),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_struct", script::structs),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_header", script::header),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_library", script::library),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("lua_source", script::source),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("backlog", backlog::backlog),
-    #[cfg(feature = "json")]
+    #[cfg(any(test, feature = "redis"))]
     ("element", elements::element),
     ("small_files", files::small),
     ("damaged_engine", files::damaged),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("node_request", cluster::request),
-    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("replicated_call", replicated::call),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("acl_file", acl::file),
-    #[cfg(all(feature = "server", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "server"), target_os = "linux"))]
     ("cluster_texts", texts::cluster),
-    #[cfg(all(feature = "server", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "server"), target_os = "linux"))]
     ("node_files", texts::node_files),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("tls_files", tls::files),
-    #[cfg(feature = "server")]
+    #[cfg(any(test, feature = "server"))]
     ("resumed_connection", resume::formats),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("raft_node", raft::node),
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    #[cfg(all(any(test, feature = "cluster"), target_os = "linux"))]
     ("snapshot_part", raft::snapshot_part),
 ];

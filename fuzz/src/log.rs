@@ -7,15 +7,15 @@
 //! with it. Flag 16 keeps an index, so that segments end with a footer. A header of version 3 admits compact frames.
 
 use super::object::ring;
-use aidb::base::checksum::crc32c;
-use aidb::log::crypt::{SegmentKey, assign_key};
-use aidb::log::format::{
+use aidb_engine::base::checksum::crc32c;
+use aidb_engine::log::compact::format as compact_format;
+use aidb_engine::log::crypt::{SegmentKey, assign_key};
+use aidb_engine::log::format::{
     FRAME_BYTES, FrameHeader, HEADER_BYTES, HEADER_CHECKED_BYTES, SegmentHeader, TAG_BYTES, may_be_frame,
 };
-use aidb::log::names::segment_name;
-use aidb::log::test_env::TestEnv;
-use aidb::log::{Append, Appended, FrameKind, Log, LogOptions, Lsn};
-use aidb_engine::internal::compact_format;
+use aidb_engine::log::names::segment_name;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{Append, Appended, FrameKind, Log, LogOptions, Lsn};
 use std::path::Path;
 
 /// Decodes `input` as headers and as the files of a log.
@@ -83,7 +83,7 @@ fn headers(bytes: &[u8]) {
 
 fn fix_segment_header(header: &mut [u8]) {
     let mut crc = Vec::new();
-    aidb::base::coding::put_u32(&mut crc, crc32c(&[], &[&header[4..]]));
+    aidb_engine::base::coding::put_u32(&mut crc, crc32c(&[], &[&header[4..]]));
     header[..4].copy_from_slice(&crc);
 }
 
@@ -110,7 +110,7 @@ fn fix_frames(header: &SegmentHeader, key: Option<&SegmentKey>, frames: &mut [u8
 
 type Kept = (Lsn, Lsn, FrameKind, u16, u64, u32, Vec<u8>);
 
-fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<TestEnv>, Vec<Kept>)> {
+fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb_engine::Result<(Log<TestEnv>, Vec<Kept>)> {
     let mut frames: Vec<Kept> = Vec::new();
     let (log, report) = Log::open(env.clone(), dir, options.clone(), &mut |frame| {
         let lsn = frame.lsn;

@@ -1,6 +1,6 @@
 //! MANIFEST and CURRENT: decoded edits round-trip, and any bytes after the last complete record are a torn tail.
 
-use aidb::lsm::manifest::format::{
+use aidb_engine::lsm::manifest::format::{
     VersionEdit, decode_current, decode_file, encode_current, put_file_header, put_record,
 };
 

@@ -5,19 +5,19 @@
 //! corrected checksums, so that the fuzzer gets past them. Without it the rest is first read as an object, unchanged,
 //! and then archived as an image; one byte of the resulting object is changed.
 
-use aidb::aof::archive::format::{
+use aidb_engine::aof::archive::format::{
     BLOCK_BYTES, INDEX_ENTRY_BYTES, OBJECT_BYTES_MIN, OBJECT_HEADER_BYTES, ObjectHeader, ObjectSummary, SUMMARY_BYTES,
     TRAILER_BYTES, Trailer, index_crc,
 };
-use aidb::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
-use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
-use aidb::base::checksum::crc32c;
-use aidb::base::coding::{get_u32, get_u64, put_u32};
-use aidb::log::format::{HEADER_BYTES, TAG_BYTES};
-use aidb::log::read::ReadAt;
-use aidb::log::test_env::TestEnv;
-use aidb::log::{KeyRing, LogError};
-use aidb::{ErrorKind, Result};
+use aidb_engine::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
+use aidb_engine::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use aidb_engine::base::checksum::crc32c;
+use aidb_engine::base::coding::{get_u32, get_u64, put_u32};
+use aidb_engine::log::format::{HEADER_BYTES, TAG_BYTES};
+use aidb_engine::log::read::ReadAt;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{KeyRing, LogError};
+use aidb_engine::{ErrorKind, Result};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Feeds decoded Raft messages, entries and snapshot chunks to a node, which must keep running or stop with an error.
 
-use aidb::Options;
-use aidb::cluster;
-use aidb::env::{Mutex, Net, NodeId, StdEnv};
-use aidb::log::test_env::TestEnv;
-use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
-use aidb::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
+use aidb_consensus::cluster;
+use aidb_consensus::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
+use aidb_consensus::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
+use aidb_engine::Options;
+use aidb_engine::env::{Mutex, Net, NodeId, StdEnv};
+use aidb_engine::log::test_env::TestEnv;
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
 use std::path::Path;
@@ -31,7 +31,8 @@ impl Net for Sent {
 fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let net = Arc::new(Sent::default());
-    cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net).expect("a new node")
+    cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net, aidb_redis::command::need_of_key)
+        .expect("a new node")
 }
 
 /// Feeds the slices of `input` to the store as snapshot chunks, and installs the snapshot if all are accepted.

@@ -1,8 +1,8 @@
 //! RDB files: any input is parsed or rejected, and parsed values round-trip.
 
-use aidb::persistence::rdb::format::MAGIC;
-use aidb::persistence::rdb::{Body, Input, end_payload, is_whole, payload_kind, read_front, read_payload};
-use aidb::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape};
+use aidb_redis::persistence::rdb::format::MAGIC;
+use aidb_redis::persistence::rdb::{Body, Input, end_payload, is_whole, payload_kind, read_front, read_payload};
+use aidb_redis::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape};
 use std::path::Path;
 
 /// Ignores the content of a file.

@@ -1,8 +1,10 @@
 //! Requests and responses between the nodes of a replicated map: decoded data round-trips.
 
-use aidb::replicated::format::{Answer, Attempt, SessionRecord, decode_reply, once_of, session_of, split_number};
-use aidb::replicated::format::{Granted, KeyVersion, Lookup, Request, attached, decode_leases, lease_of, revision_of};
-use aidb_cluster::internal::typed_format;
+use aidb_consensus::replicated::format::{
+    Answer, Attempt, Granted, KeyVersion, Lookup, Request, SessionRecord, attached, decode_leases, decode_reply,
+    lease_of, once_of, revision_of, session_of, split_number,
+};
+use aidb_consensus::replicated::typed::format as typed_format;
 
 /// Decodes `input` as an attempt, as an answer, and as the keys and values of sessions and leases.
 pub fn call(input: &[u8]) {

@@ -1,6 +1,6 @@
 //! RESP requests: the parsed requests and errors do not depend on how the input is split, and requests round-trip.
 
-use aidb::resp::{Encoder, Limits, Parser, Protocol, requests_of};
+use aidb_redis::resp::{Encoder, Limits, Parser, Protocol, requests_of};
 
 /// Parses `input` as a client's stream.
 pub fn request(input: &[u8]) {

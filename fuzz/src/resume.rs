@@ -1,6 +1,6 @@
 //! The frames, session state, receipts and notices of connections that survive a failover.
 
-use aidb::server::resume::format::check_resume_formats;
+use aikv::resume::format::check_resume_formats;
 
 /// Checks that no decoder panics, and that whatever one accepts survives a round trip.
 pub fn formats(input: &[u8]) {

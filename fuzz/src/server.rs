@@ -1,9 +1,9 @@
 //! An in-process, in-memory server shared by all inputs, with one connection over an in-memory pipe.
 
-use aidb::env::{Mutex, StdEnv};
-use aidb::persistence::append_only::format::put_command;
-use aidb::server::config::Config;
-use aidb::server::{Listener, Server};
+use aidb_engine::env::{Mutex, StdEnv};
+use aidb_redis::persistence::append_only::format::put_command;
+use aikv::config::Config;
+use aikv::{Listener, Server};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};

@@ -4,19 +4,19 @@
 //! filter, the index (or nothing, for one that fits the blocks) and the properties. Then come the numbers of the footer
 //! and the range tombstones. All parts are sealed with correct checksums, so that the fuzzer gets past them.
 
-use aidb::base::checksum::crc32;
-use aidb::base::coding::{Decoder, get_u64, put_u32};
-use aidb::base::hash::hash64;
-use aidb::base::key::{SeqNum, Tag, ValueKind, compare};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::internal_iterator::InternalIterator;
-use aidb::lsm::ranges::format as ranges;
-use aidb::lsm::table::format::{
+use aidb_engine::base::checksum::crc32;
+use aidb_engine::base::coding::{Decoder, get_u64, put_u32};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind, compare};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::internal_iterator::InternalIterator;
+use aidb_engine::lsm::ranges::format as ranges;
+use aidb_engine::lsm::table::format::{
     Block, BlockBuilder, BlockHandle, FOOTER_BYTES, Filter, FilterBuilder, Footer, Index, IndexBuilder, Properties,
     SEAL_BYTES, seal, unseal,
 };
-use aidb::lsm::table::{Compression, Table};
+use aidb_engine::lsm::table::{Compression, Table};
 use std::path::Path;
 use std::sync::Arc;
 

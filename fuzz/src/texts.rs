@@ -1,8 +1,8 @@
 //! A cluster node's text formats: secrets, join messages, and the files that record its peers.
 
 use super::scratch::Scratch;
-use aidb::env::StdEnv;
-use aidb::server::{ClusterSecrets, PeerIdentities, rewrite_joining};
+use aidb_engine::env::StdEnv;
+use aikv::{ClusterSecrets, PeerIdentities, rewrite_joining};
 
 /// Parses `input` as a `MEMBER` file, a join request and a secret file.
 pub fn cluster(input: &[u8]) {

@@ -2,7 +2,7 @@
 
 use super::scratch::Scratch;
 use super::server::ask;
-use aidb::base::coding::Decoder;
+use aidb_engine::base::coding::Decoder;
 
 /// Returns `der` as a section of a PEM file.
 fn pem(label: &str, der: &[u8]) -> String {

@@ -1,9 +1,9 @@
 //! The key encodings and shape records of typed maps.
 
-use aidb::typed::format::decode_exact;
-use aidb::typed::{Key, KeyWriter};
-use aidb_engine::internal::MapFormats;
-use aidb_engine::internal::shape_format;
+use aidb_engine::typed::format::decode_exact;
+use aidb_engine::typed::shape::format as shape_format;
+use aidb_engine::typed::transfer::MapFormats;
+use aidb_engine::typed::{Key, KeyWriter};
 use shape_format::StoredShapes;
 
 /// Decodes consecutive keys of several types. Each must encode to the bytes it came from, and sort as they do.

@@ -1,11 +1,11 @@
 //! Blob files: arbitrary bytes as a file, arbitrary records in a valid file, and round trips of arbitrary entries.
 
-use aidb::base::coding::Decoder;
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::table::Compression;
-use aidb::lsm::values::format::{Footer, HEADER_BYTES, Reference, put_header};
-use aidb::lsm::values::{ValueFile, ValueFileWriter};
+use aidb_engine::base::coding::Decoder;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::table::Compression;
+use aidb_engine::lsm::values::format::{Footer, HEADER_BYTES, Reference, put_header};
+use aidb_engine::lsm::values::{ValueFile, ValueFileWriter};
 use std::path::Path;
 
 const FILE_NO: u64 = 9;

@@ -1,6 +1,6 @@
 //! WAL records: decoded records encode to the same bytes.
 
-use aidb::lsm::batch::format::{LogRecords, put_operation, record_header};
+use aidb_engine::lsm::batch::format::{LogRecords, put_operation, record_header};
 
 /// Decodes `input` as the frame payload of a commit group.
 pub fn batch(input: &[u8]) {

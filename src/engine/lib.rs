@@ -12,18 +12,17 @@ pub mod aof;
 #[cfg(feature = "async")]
 pub mod async_aof;
 pub mod async_db;
-#[doc(hidden)]
 pub mod base;
-mod blocking;
+pub mod blocking;
 pub mod env;
-#[doc(hidden)]
-pub mod internal;
-#[doc(hidden)]
 pub mod log;
 pub mod lsm;
 mod precompiled;
 #[cfg(feature = "async")]
 pub mod storage_engine;
+#[cfg(feature = "store")]
+#[allow(missing_docs, reason = "only our own crates use it")]
+pub mod store;
 pub mod typed;
 
 pub use async_db::AsyncWatcher;
@@ -39,7 +38,7 @@ pub use lsm::{
     ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
     Value, WriteBatch, WriteOptions,
 };
-pub use lsm::{CompactionPause, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
+pub use lsm::{CompactionPause, CorruptValue, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "serde-json")]
@@ -50,3 +49,6 @@ pub use typed::Postcard;
 pub use typed::Unchecked;
 pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Sequence, Verified};
 pub use typed::{WatchEvent, Watcher};
+
+/// The knobs of each layer.
+pub const KNOBS: &[&[env::knob::KnobSpec]] = &[log::knobs::ALL, aof::knobs::ALL, lsm::knobs::ALL, blocking::knobs::ALL];

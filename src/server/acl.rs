@@ -1,10 +1,10 @@
 //! Parses and evaluates ACL rules without a running server.
 
-use crate::server::auth::file;
-use crate::server::commands::COMMANDS;
-use crate::server::config::Config;
-use crate::server::user::User;
-use crate::server::user::rules::RuleContext;
+use crate::auth::file;
+use crate::commands::COMMANDS;
+use crate::config::Config;
+use crate::user::User;
+use crate::user::rules::RuleContext;
 
 /// Applies `ACL SETUSER` rules to a new user and returns the rules as `ACL LIST` would show them.
 ///
@@ -30,7 +30,6 @@ pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
 ///
 /// # Errors
 /// Fails if the file is invalid or `ACL SAVE` would fail. The message names the offending line or user.
-#[doc(hidden)]
 pub fn rewrite_file(text: &[u8]) -> Result<Vec<u8>, String> {
     let name = "users.acl";
     file::parse(&COMMANDS, text, name, &Config::default())

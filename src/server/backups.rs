@@ -1,4 +1,4 @@
-//! [`Backups`]: writes manual and scheduled backups to the [repository](crate::repository) at `backup-target`.
+//! [`Backups`]: writes manual and scheduled backups to the [repository](aidb_redis::repository) at `backup-target`.
 //!
 //! Backups run on a dedicated thread, so a slow or full target blocks neither clients nor shutdown. The thread also
 //! polls the newest manifest once a minute, which lets the schedule survive a restart and lets cluster nodes see each
@@ -18,31 +18,31 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::aof::archive::location::is_remote;
-use crate::base::ErrorKind;
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, write_file_atomic};
-use crate::log::KeyRing;
-use crate::repository::format::BackupManifest;
-use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
-use crate::server::auth::Users;
-use crate::server::clients::Clients;
-use crate::server::clients::snapshot_hold::ExportHold;
-use crate::server::cluster::Cluster;
-use crate::server::config::external::keys;
-use crate::server::config::schedule::{Schedule, retention};
-use crate::server::config::setting;
-use crate::server::config::settings::Settings;
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{HostEnv, Latch, Mutex};
-use crate::server::publisher::Publisher;
-use crate::server::replication::Replication;
-use crate::server::storage::backend::Backend;
-use crate::server::storage::encryption::has_plaintext_tables;
-use crate::server::storage::save::View;
-use crate::server::user::DEFAULT;
-use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
-use aidb_command::internal::{DatabasesExt, RepositoryExt, join_history};
-use aidb_engine::internal::{EngineExt, is_discardable};
+use crate::auth::Users;
+use crate::clients::Clients;
+use crate::clients::snapshot_hold::ExportHold;
+use crate::cluster::Cluster;
+use crate::config::external::keys;
+use crate::config::schedule::{Schedule, retention};
+use crate::config::setting;
+use crate::config::settings::Settings;
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::{HostEnv, Latch, Mutex};
+use crate::publisher::Publisher;
+use crate::replication::Replication;
+use crate::storage::backend::Backend;
+use crate::storage::encryption::has_plaintext_tables;
+use crate::storage::save::View;
+use crate::user::DEFAULT;
+use crate::user::set::{UserSet, format_lines, remove_plain_default};
+use aidb_engine::aof::archive::location::is_remote;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, Mono, write_file_atomic};
+use aidb_engine::log::KeyRing;
+use aidb_engine::lsm::corruption::is_discardable;
+use aidb_redis::repository::format::BackupManifest;
+use aidb_redis::repository::saved_history::join_history;
+use aidb_redis::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use last::LastBackup;
 use origin::Origin;
 
@@ -477,7 +477,10 @@ impl Backups {
         }
     }
 
-    fn open(&self, should_cancel: impl Fn() -> bool + Send + Sync + 'static) -> crate::Result<Repository<HostEnv>> {
+    fn open(
+        &self,
+        should_cancel: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> aidb_engine::Result<Repository<HostEnv>> {
         Repository::connect(HostEnv, &self.target, self.keys.clone(), should_cancel)
     }
 

@@ -9,11 +9,10 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::Error;
-use crate::env::{Disk, Env};
-use crate::server::Server;
-use crate::server::host::{HostEnv, Mutex};
-use aidb_engine::internal::{EngineExt, ErrorExt};
+use crate::Server;
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::Error;
+use aidb_engine::env::{Disk, Env};
 
 /// The state of the data directory.
 #[derive(Default)]
@@ -62,7 +61,7 @@ impl Server {
     /// Returns the error that names the deleted directory or file, if there is one. Does no I/O.
     pub(crate) fn deletion(&self) -> Option<Error> {
         match self.backend.engine() {
-            Some(engine) => engine.poison_error().filter(ErrorExt::is_deleted),
+            Some(engine) => engine.poison_error().filter(Error::is_deleted),
             None => self.data_dir.deletion.lock().clone(),
         }
     }

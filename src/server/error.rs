@@ -1,9 +1,32 @@
-//! Server error types: [`ServerError`] is reported to the operator and [`ReplyError`] to the client.
+//! Error types: [`AikvError`] for the application, [`ServerError`] for the operator and [`ReplyError`] for the client.
 
 use std::fmt;
 
-pub(crate) use crate::failure;
-pub(crate) use crate::membership::Failure as ServerError;
+pub(crate) use aidb_consensus::failure;
+pub(crate) use aidb_consensus::membership::Failure as ServerError;
+
+/// The reason that a call to this crate failed. The message names the cause and the remedy.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum AikvError {
+    /// A setting is unknown or invalid.
+    Config(String),
+    /// The server cannot bind its addresses or open its data.
+    Start(String),
+    /// An RDB or AOF file cannot be read or written.
+    Persistence(aidb_engine::Error),
+}
+
+impl fmt::Display for AikvError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AikvError::Config(message) | AikvError::Start(message) => f.write_str(message),
+            AikvError::Persistence(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for AikvError {}
 
 /// The reason that a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +53,7 @@ impl AsRef<[u8]> for ReplyError {
     fn as_ref(&self) -> &[u8] {
         match self {
             ReplyError::Refused(text) => text,
-            ReplyError::UnknownOutcome => crate::command::refusals::UNKNOWN_OUTCOME.0.as_bytes(),
+            ReplyError::UnknownOutcome => aidb_redis::command::refusals::UNKNOWN_OUTCOME.0.as_bytes(),
         }
     }
 }

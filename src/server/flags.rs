@@ -11,15 +11,16 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use crate::env::{Env, read_file};
-use crate::server::commands::COMMANDS;
-use crate::server::config::file::{self, source};
-use crate::server::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::os::version;
-use crate::server::user::set::add;
-use crate::server::words;
+use crate::commands::COMMANDS;
+use crate::config::file::source;
+use crate::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
+use crate::config::{Config, file, setting};
+use crate::error::{AikvError, ServerError, failure};
+use crate::host::HostEnv;
+use crate::os::version;
+use crate::user::set::add;
+use crate::words;
+use aidb_engine::env::{Env, read_file};
 
 /// Flags that do not correspond to a setting.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
@@ -45,6 +46,20 @@ Example: aikv --port 6380 --dir /var/lib/aikv --maxmemory 2gb
 --help lists every setting. --version prints the version.
 ";
 
+impl Config {
+    /// Reads the settings as the `aikv` binary does: from these flags, the file that they name, and the `AIKV_*`
+    /// environment variables.
+    ///
+    /// # Errors
+    /// A setting is unknown or invalid, or the file cannot be read. `--help` and `--version` return their text here.
+    pub fn from_args(arguments: impl IntoIterator<Item = impl Into<String>>) -> Result<Config, AikvError> {
+        match parse(&HostEnv, &Vec::from_iter(arguments.into_iter().map(Into::into))) {
+            Ok(Invocation::Run(config)) => Ok(*config),
+            Ok(Invocation::Print(text)) | Err(text) => Err(AikvError::Config(text)),
+        }
+    }
+}
+
 /// The action that the command line requests.
 #[derive(Debug)]
 pub enum Invocation {
@@ -63,7 +78,6 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
 }
 
 /// Like [`parse`], but also applies environment variables.
-#[doc(hidden)]
 pub fn parse_with_variables<E: Env>(
     env: &E,
     arguments: &[String],
@@ -132,7 +146,7 @@ pub fn parse_with_variables<E: Env>(
     config.resolve_empty_file(env, is_like_redis);
     config.sources.parsed_engine = Some(config.engine);
     config.validate()?;
-    if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
+    if is_streamed && crate::os::daemon::starts_in_background(&config) {
         return Err("daemonize: the background process cannot read settings from a pipe; write the settings to a file"
             .to_owned());
     }
@@ -162,7 +176,6 @@ fn strip_program_name<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'
 }
 
 /// Returns the arguments with secrets redacted, so that other local users cannot see them.
-#[doc(hidden)]
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {
     let mut redacting = false;
     let shown = |argument: &String| match split_flag(argument).filter(|(name, _)| is_known(name)) {
@@ -310,7 +323,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     fn parsed(line: &[&str]) -> Result<Config, String> {
         let arguments: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
@@ -373,7 +386,7 @@ mod tests {
     fn image_defaults_have_the_lowest_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("redis.conf").display().to_string();
-        crate::env::write_file_atomic(StdEnv.disk(), path.as_ref(), b"maxclients 1\n").unwrap();
+        aidb_engine::env::write_file_atomic(StdEnv.disk(), path.as_ref(), b"maxclients 1\n").unwrap();
         let defaults = ["MAXCLIENTS", "PORT", "TIMEOUT", "DATABASES"]
             .map(|name| (format!("AIKV_DEFAULT_{name}").into(), "9".into()));
         let variables = [&defaults[..], &[("AIKV_TIMEOUT".into(), "3".into())]].concat();
@@ -392,7 +405,7 @@ mod tests {
     fn includes_apply_in_flag_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shared.conf");
-        crate::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
+        aidb_engine::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
         let config = parsed(&["--maxclients", "1", "--include", path.to_str().unwrap(), "--timeout", "2"]).unwrap();
         assert_eq!((config.maxclients, config.timeout_seconds, config.engine_name()), (5, 2, "memory"));
         assert!(

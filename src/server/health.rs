@@ -2,8 +2,8 @@
 //!
 //! This never blocks on I/O, so probes are answered even while the disk hangs.
 
-use crate::base::health::{HealthState, NodeHealth, RepairStatus, stall};
-use crate::server::Server;
+use crate::Server;
+use aidb_engine::base::health::{HealthState, NodeHealth, RepairStatus, stall};
 
 impl Server {
     /// Returns the current health, logging it if it has changed.

@@ -1,5 +1,5 @@
 //! The server's only interface to its host: the locks, timers, tasks and sockets of a
-//! [`Platform`](crate::runtime::Platform).
+//! [`Platform`](aidb_consensus::runtime::Platform).
 //!
 //! The crate that compiles the server selects the platform. The [`tasks`] invariant also applies here.
 
@@ -7,14 +7,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::runtime::tasks::{self, Elapsed};
+use aidb_consensus::runtime::tasks;
+use aidb_consensus::runtime::tasks::Elapsed;
 
-pub(crate) use crate::runtime::Runtime;
-pub(crate) use crate::runtime::tasks::{Abandoned, Changes, Latch, sleep_until, timeout_at};
-pub(crate) use crate::{Host, HostEnv};
+#[cfg(feature = "fibers")]
+pub(crate) use crate::simulated::{Host, HostEnv};
+pub(crate) use aidb_consensus::runtime::Runtime;
+pub(crate) use aidb_consensus::runtime::tasks::{Abandoned, Changes, Latch, sleep_until, timeout_at};
+#[cfg(not(feature = "fibers"))]
+pub(crate) use {aidb_consensus::runtime::Tokio as Host, aidb_engine::env::StdEnv as HostEnv};
 
 /// A mutual exclusion lock.
-pub(super) type Mutex<T> = crate::env::Mutex<HostEnv, T>;
+pub(super) type Mutex<T> = aidb_engine::env::Mutex<HostEnv, T>;
 /// A TCP connection.
 pub(super) type TcpStream = <Host as Runtime>::Stream;
 /// A listening TCP socket.

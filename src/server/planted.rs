@@ -2,7 +2,6 @@
 
 /// The name and effect of each planted bug that the simulator finds by running the whole server. Bugs that need a saved
 /// case to be found in time are listed in `corpus/sim/node`.
-#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("acl_exec_free", "EXEC runs a command whose permission was revoked after it was queued"),
     ("acl_old_rights", "a session keeps the permissions that its user had at login"),
@@ -98,7 +97,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Coverage points on the server's recovery paths, which simulated runs must reach.
-#[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "cmd.batch_refused",
     "cmd.data_replaced",

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::lsm::second_look;
-use crate::server::backups::restore;
-use crate::server::cluster::Cluster;
-use crate::server::cluster::idle::{Idle, Introductions};
-use crate::server::commands::{COMMANDS, task};
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::ServerError;
-use crate::server::host::{Host, HostEnv, Latch, Runtime, sleep, timeout, unblock};
-use crate::server::net::probes::Probes;
-use crate::server::os::daemon::Service;
-use crate::server::os::log_format::log_line;
-use crate::server::os::signals::Signals;
-use crate::server::os::version;
-use crate::server::storage::loading::Loading;
-use crate::server::{Server, tls};
+use crate::backups::restore;
+use crate::cluster::Cluster;
+use crate::cluster::idle::{Idle, Introductions};
+use crate::commands::{COMMANDS, task};
+use crate::config::{Config, EngineKind, setting};
+use crate::error::ServerError;
+use crate::host::{Host, HostEnv, Latch, Runtime, sleep, timeout, unblock};
+use crate::net::probes::Probes;
+use crate::os::daemon::Service;
+use crate::os::log_format::log_line;
+use crate::os::signals::Signals;
+use crate::os::version;
+use crate::storage::loading::Loading;
+use crate::{Server, tls};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::second_look;
 
 /// Bounds for the exponential backoff between probes of a failing disk.
 const DISK_PAUSE_MIN: Duration = Duration::from_millis(100);

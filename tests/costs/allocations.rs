@@ -1,8 +1,8 @@
 //! Limits on the number of allocations that hot paths make on the calling thread.
 
-use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
-use aidb::env::StdEnv;
-use aidb::{DB, Durability, Options, WriteBatch, WriteOptions};
+use aidb_engine::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
+use aidb_engine::env::StdEnv;
+use aidb_engine::{DB, Durability, Options, WriteBatch, WriteOptions};
 use allocation_counter::measure;
 
 const COUNT: u64 = 10_000;

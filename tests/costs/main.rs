@@ -3,6 +3,5 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 mod allocations;
-#[cfg(feature = "json")]
 mod cost_table;
 mod scaling;

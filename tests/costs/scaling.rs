@@ -5,8 +5,8 @@
 
 mod files;
 
-use aidb::lsm::merge::Append;
-use aidb::{DB, Durability, KeyspaceOptions, Options, Transaction, TransactionOptions, WriteBatch};
+use aidb_engine::lsm::merge::Append;
+use aidb_engine::{DB, Durability, KeyspaceOptions, Options, Transaction, TransactionOptions, WriteBatch};
 use allocation_counter::measure;
 use std::sync::Arc;
 use std::time::Duration;
@@ -246,7 +246,7 @@ fn a_scan_reads_no_large_value_outside_its_range() {
 /// Compactions run concurrently with the flushes, so the test waits for them to catch up.
 #[test]
 fn table_count_scales_with_data_size_not_flush_count() {
-    for compaction_style in [aidb::CompactionStyle::Leveled, aidb::CompactionStyle::Tiered] {
+    for compaction_style in [aidb_engine::CompactionStyle::Leveled, aidb_engine::CompactionStyle::Tiered] {
         let db = DB::open_in_memory(Options { compaction_style, ..options() }).unwrap();
         for minute in 0..300 {
             db.put(key(minute), [7; 100]).unwrap();

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use aidb::server::{Listener, Server};
+use aikv::{Listener, Server};
 use scenarios::Scenario;
 use stage::{Network, config};
 use turmoil::net::{TcpListener, TcpStream};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use aidb::command::COMMANDS;
-use aidb::command::registry::{Registry, Spec};
+use aidb_redis::command::COMMANDS;
+use aidb_redis::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};

@@ -191,7 +191,7 @@ fn wrong_targets_and_unfinished_restores_are_refused_at_the_start() {
 #[test]
 fn backups_of_the_first_format_are_restored() {
     let dir = tempfile::tempdir().unwrap();
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/formats/v7/repository.tar");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join("corpus/formats/v7/repository.tar");
     assert!(Command::new("tar").arg("-xf").arg(golden).current_dir(&dir).status().unwrap().success());
     let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
     check_restored(target, &["--number", "1", "--key-file", keys]);

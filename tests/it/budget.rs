@@ -1,7 +1,7 @@
 //! The memory budget and `COMPACT` on a disk-backed server.
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
-use aidb::base::hash::scatter;
+use aidb_engine::base::hash::scatter;
 
 use crate::support::{InProcess, Process, Raw, command, eventually, request};
 

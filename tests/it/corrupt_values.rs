@@ -2,12 +2,11 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, eventually, free_port, request};
-use aidb::command::format::parse_record_key;
-use aidb::command::{Context, Databases, EngineStore};
-use aidb::env::StdEnv;
-use aidb::lsm::table::salvage::Salvage;
-use aidb::{Compression, DB, Options};
-use aidb_command::internal::DatabasesExt;
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::table::salvage::Salvage;
+use aidb_engine::{Compression, DB, Options};
+use aidb_redis::command::format::parse_record_key;
+use aidb_redis::command::{Context, Databases, EngineStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use crate::backups::tool;
 use crate::cluster::{Client, Cluster, until};
 use crate::support::{Process, Raw, free_port};
-use aidb::{DB, Options};
+use aidb_engine::{DB, Options};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn flip(dir: &Path, part: &str) -> PathBuf {
 }
 
 fn noise(key: u64) -> String {
-    (0..100).map(|at| format!("{:016x}", aidb::base::hash::hash64(&[at], key))).collect()
+    (0..100).map(|at| format!("{:016x}", aidb_engine::base::hash::hash64(&[at], key))).collect()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     let open = |seconds| {
         let scrub_every = Some(Duration::from_secs(seconds));
         // The switch to compact WAL frames would also replace the MANIFEST.
-        let compatible_with = Some(aidb::Release::V0_4_0);
+        let compatible_with = Some(aidb_engine::Release::V0_4_0);
         let options = Options { scrub_every, compatible_with, wal_segment_bytes: 16 << 10, ..Options::default() };
         DB::open(dir.path(), options).unwrap()
     };

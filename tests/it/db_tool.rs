@@ -2,7 +2,7 @@
 //! opened.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
-use aidb::{ColdStorage, DB, Durability, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::{ColdStorage, DB, Durability, KeyspaceOptions, Options, WriteBatch};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -393,7 +393,7 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
     let line = |number: u8| format!("{number} {}\n", format!("{number:02x}").repeat(32));
     std::fs::write(&old, line(1)).expect("written");
     std::fs::write(&new, line(1) + &line(2)).expect("written");
-    let keys = aidb::KeyRing::parse(&line(1)).expect("a key");
+    let keys = aidb_engine::KeyRing::parse(&line(1)).expect("a key");
     let db = DB::open(&dir, Options { encryption: Some(keys), ..small() }).expect("it opens");
     for number in 0..300 {
         db.put(format!("user:{number:03}"), "value").expect("written");

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use aidb::command::COMMANDS;
-use aidb::command::registry::{Registry, Spec};
+use aidb_redis::command::COMMANDS;
+use aidb_redis::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};

@@ -94,7 +94,7 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
 fn packaged_settings_are_valid_as_shipped_and_uncommented() {
     let packaged = include_str!("../../dist/aikv.toml");
     for text in [packaged, &packaged.replace("\n# ", "\n## ").replace("\n#", "\n")] {
-        let mut config = aidb::server::config::Config::default();
+        let mut config = aikv::config::Config::default();
         config.apply_toml(text, "aikv.toml").and_then(|()| config.validate()).unwrap();
     }
 }

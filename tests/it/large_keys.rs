@@ -7,9 +7,9 @@
 
 use crate::cgroup::Cgroup;
 use crate::support::{Process, eventually, request};
-use aidb::command::COMMANDS;
-use aidb::command::registry::syntax::{Argument, Kind};
-use aidb::command::registry::{Registry, Spec};
+use aidb_redis::command::COMMANDS;
+use aidb_redis::command::registry::syntax::{Argument, Kind};
+use aidb_redis::command::registry::{Registry, Spec};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
@@ -89,7 +89,6 @@ const FIXTURES: &[Fixture] = &[
         size: "BF.CARD",
         more: "bf.scandump big 0",
     },
-    #[cfg(feature = "json")]
     Fixture {
         groups: &["json"],
         create: "JSON.SET big $ []",

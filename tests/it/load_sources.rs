@@ -5,12 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aidb::command::{Context, Databases, MemoryStore, Replayer, dump};
-use aidb::env::{Env, StdEnv};
-use aidb::persistence::append_only::LogPaths;
-use aidb_command::internal::{
-    TailPolicy, is_superseded, locate_log, objection_to_other_logs, replay_log, snapshots_in,
-};
+use aidb_engine::env::{Env, StdEnv};
+use aidb_redis::command::{Context, Databases, MemoryStore, Replayer, dump};
+use aidb_redis::persistence::append_only::Files;
+use aidb_redis::persistence::append_only::LogPaths;
+use aidb_redis::persistence::append_only::load::TailPolicy;
+use aidb_redis::persistence::append_only::locate::{locate_log, objection_to_other_logs};
+use aidb_redis::persistence::append_only::snapshots::{is_superseded, snapshots_in};
 
 use crate::support::request;
 
@@ -39,7 +40,8 @@ fn replay(dir: &Path) -> Result<u64, String> {
     let paths = LogPaths { data_dir: dir.to_owned(), dir_name: String::new(), file_name: "a".to_owned() };
     let policy = TailPolicy { allow_torn: true, corrupt_bytes_limit: Some(1000) };
     let databases = databases();
-    let loaded = replay_log(&StdEnv, &paths, policy, &mut Replayer::new(StdEnv, &databases, 0));
+    let loaded = Files::find(&StdEnv, &paths)
+        .and_then(|files| files.load_with(&StdEnv, &paths, policy, &mut Replayer::new(StdEnv, &databases, 0)));
     loaded.map(|loaded| loaded.commands).map_err(|error| error.to_string())
 }
 

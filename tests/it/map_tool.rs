@@ -1,8 +1,7 @@
 //! The `aidb` CLI's commands for typed maps.
-#![cfg(all(feature = "postcard", feature = "serde-json"))]
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
-use aidb::{DB, Index, Json, MapDef, Postcard};
+use aidb_engine::{DB, Index, Json, MapDef, Postcard};
 use std::cmp::Reverse;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -68,7 +67,7 @@ fn maps_are_listed_and_read_by_typed_keys() {
 fn every_codec_survives_export_and_import() {
     #[derive(Debug)]
     struct Email(String);
-    aidb::key_newtype!(Email(String));
+    aidb_engine::key_newtype!(Email(String));
     type MixedKey = (f64, Option<Option<bool>>, [u8; 2]);
     const PLAIN: MapDef<MixedKey, Vec<u8>> = MapDef::new("plain");
     const NEWTYPE: MapDef<SystemTime, Email> = MapDef::new("newtype");

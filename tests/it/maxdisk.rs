@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use aidb::base::hash::scatter;
+use aidb_engine::base::hash::scatter;
 
 use crate::budget::figure;
 use crate::support::{InProcess, Raw, eventually, request};

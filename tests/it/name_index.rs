@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use aidb::server::config::Config;
-use aidb::{DB, Options, RepairOptions};
+use aidb_engine::{DB, Options, RepairOptions};
+use aikv::config::Config;
 
 use crate::support::{Process, Raw, eventually};
 
@@ -61,7 +61,7 @@ fn an_index_is_rebuilt_after_a_repair_that_knows_nothing_of_it() {
     with_index(dir.path(), |client| client.ask("KEYS a:*", "*0\r\n"));
 
     std::fs::write(dir.path().join("CURRENT"), "corrupt").unwrap();
-    assert!(aidb::repair(dir.path(), RepairOptions::default()).unwrap().needed);
+    assert!(aidb_engine::repair(dir.path(), RepairOptions::default()).unwrap().needed);
     with_index(dir.path(), |client| client.ask("KEYS a:*", "*1\r\n$3\r\na:1\r\n"));
 }
 

@@ -57,7 +57,7 @@ fn the_umask_applies_to_the_library_and_to_a_server_if_it_excludes_others() {
     let tool = |mask, words: &[&str]| {
         assert!(under(mask, env!("CARGO_BIN_EXE_aidb"), words).output().unwrap().status.success(), "{words:?}");
     };
-    aidb::DB::open(path("library"), aidb::Options::default()).unwrap().put("a", "1").unwrap();
+    aidb_engine::DB::open(path("library"), aidb_engine::Options::default()).unwrap().put("a", "1").unwrap();
     let flags = ["--port", "0", "--dir", &path("server")];
     Process::run(&mut under("027", env!("CARGO_BIN_EXE_aikv"), &flags)).0.kill();
     assert_eq!(file_mode(path("server/CURRENT")), 0o640);

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use aidb::command::registry::{Registry, Spec, WRITE};
-use aidb::command::{COMMANDS, CommandFn};
+use aidb_redis::command::registry::{Registry, Spec, WRITE};
+use aidb_redis::command::{COMMANDS, CommandFn};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};

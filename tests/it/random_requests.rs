@@ -3,8 +3,8 @@
 //! Arguments come from small pools, so that commands use the same keys, members and numbers repeatedly. Occasionally a
 //! word is omitted, doubled or replaced, which covers errors.
 
-use aidb::command::registry::syntax::{Argument, Kind, parse};
-use aidb::command::registry::{BLOCKING, Group, Spec};
+use aidb_redis::command::registry::syntax::{Argument, Kind, parse};
+use aidb_redis::command::registry::{BLOCKING, Group, Spec};
 
 /// Keys, each with the command group that uses it most.
 const KEYS: &[(&str, &str)] = &[

@@ -311,7 +311,7 @@ fn a_refused_import_takes_no_space() {
     let [file, disk] = ["cut.rdb", "disk"].map(|name| scratch.path().join(name));
     // A truncated file with an 8 MiB incompressible value.
     let mut rdb = b"REDIS0010\x00\x01k\x80\x00\x80\x00\x00".to_vec();
-    let numbers = (0..1_u64 << 20).map(|number| aidb::base::hash::hash64(&number.to_le_bytes(), 0));
+    let numbers = (0..1_u64 << 20).map(|number| aidb_engine::base::hash::hash64(&number.to_le_bytes(), 0));
     rdb.extend(numbers.flat_map(u64::to_le_bytes));
     std::fs::write(&file, rdb).expect("written");
     let (code, text) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), disk.as_os_str()]);

@@ -2,12 +2,12 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, command, request};
-use aidb::command::db::format::{IDS_KEY, LAYOUT_KEY};
-use aidb::command::format::{ELEMENT_PREFIX_BYTES, Zone, parse_record_key};
-use aidb::command::{Databases, EngineStore};
-use aidb::env::StdEnv;
-use aidb::{Compression, DB, Error, Options, RepairOptions};
-use aidb_command::internal::{Finding, repair_directory};
+use aidb_engine::env::StdEnv;
+use aidb_engine::{Compression, DB, Error, Options, RepairOptions};
+use aidb_redis::command::db::format::{IDS_KEY, LAYOUT_KEY};
+use aidb_redis::command::format::{ELEMENT_PREFIX_BYTES, Zone, parse_record_key};
+use aidb_redis::command::repair::{Finding, repair_directory};
+use aidb_redis::command::{Databases, EngineStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -269,6 +269,6 @@ fn a_streamed_reply_that_lacks_members_closes_the_connection() {
 fn an_empty_table_is_not_said_to_have_entries() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("000007.sst"), b"").unwrap();
-    let report = aidb::repair(dir.path(), RepairOptions::default()).unwrap().to_string();
+    let report = aidb_engine::repair(dir.path(), RepairOptions::default()).unwrap().to_string();
     assert!(report.contains("000007.sst has no readable entries") && !report.contains("default keyspace"), "{report}");
 }

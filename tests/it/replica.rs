@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aidb::command::COMMANDS;
-use aidb::command::registry::{Registry, Spec, WRITE};
+use aidb_redis::command::COMMANDS;
+use aidb_redis::command::registry::{Registry, Spec, WRITE};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, is_newer, items, shown};
@@ -94,7 +94,7 @@ pub(crate) fn follow(replica: SocketAddr, master: SocketAddr) {
 pub(crate) struct Writer {
     pub(crate) connection: Connection,
     generator: RequestGenerator,
-    registry: Registry<aidb::command::CommandFn>,
+    registry: Registry<aidb_redis::command::CommandFn>,
     /// Commands that the replica does not know are not sent.
     has_newer: bool,
     /// Lexicographic ranges over different scores are unspecified in Redis, so they are not sent.

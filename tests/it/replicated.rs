@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use aidb::replicated::{AsyncReplicated, ChangeKind, Cluster, Data, Replicated, Txn, View, rescue};
-use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
+use aidb_consensus::replicated::{AsyncReplicated, ChangeKind, Cluster, Data, Replicated, Txn, View, rescue};
+use aidb_engine::{DB, Error, ErrorKind, Options, Result, WriteBatch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n";
@@ -317,12 +317,12 @@ fn a_backup_or_a_survivor_bootstraps_a_cluster() {
 #[test]
 fn options_are_honoured_or_refused() {
     struct Nothing;
-    impl aidb::lsm::CompactionFilter for Nothing {
+    impl aidb_engine::lsm::CompactionFilter for Nothing {
         fn name(&self) -> &str {
             "nothing"
         }
-        fn filter(&self, _: usize, _: &[u8], _: &[u8]) -> aidb::lsm::Verdict {
-            aidb::lsm::Verdict::Remove
+        fn filter(&self, _: usize, _: &[u8], _: &[u8]) -> aidb_engine::lsm::Verdict {
+            aidb_engine::lsm::Verdict::Remove
         }
     }
 
@@ -471,7 +471,7 @@ fn rolling_upgrade_from_an_earlier_release() {
 fn a_directory_of_an_earlier_release_keeps_its_keys_and_replies() {
     // The fixture comes from a single node of the `replicated` example, which was killed after two guests.
     let site = Site::new(15);
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz");
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/formats/v7/replicated.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(site.path("")).status().unwrap().success());
     let db = site.open("", site.alone()).unwrap();
     assert_eq!(keys(&db.snapshot().unwrap()), ["free/2A", "free/2B", "taken/ada", "taken/grace"]);

@@ -4,7 +4,7 @@
 use crate::backups::tool;
 use crate::cluster::{free_addresses, refusal, text, until};
 use crate::support::{Process, command, image};
-use aidb::log::format::SegmentHeader;
+use aidb_engine::log::format::SegmentHeader;
 use sha2::{Digest, Sha256};
 use std::fs;
 use std::io::BufRead;

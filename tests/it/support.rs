@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use aidb::server::Server;
-use aidb::server::config::Config;
+use aikv::Server;
+use aikv::config::Config;
 
 /// A timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -151,7 +151,8 @@ fn require_programs(lines: &[&str]) {
 }
 
 fn follow(page: &str) {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page)).expect("a page");
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join("docs").join(page))
+        .expect("a page");
     let lines = shell_lines(&text);
     assert!(!lines.is_empty(), "docs/{page} has no examples");
     require_programs(&lines);
@@ -203,7 +204,7 @@ pages! {
 
 #[test]
 fn every_page_with_examples_is_followed() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join("docs");
     for (path, bytes) in crate::support::image(&docs) {
         let page = path.strip_prefix(&docs).expect("it is below").to_str().expect("text");
         assert!(

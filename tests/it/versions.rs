@@ -9,11 +9,11 @@ use crate::cluster::{Client, Cluster, until};
 use crate::support::Process;
 #[cfg(target_os = "linux")]
 use crate::support::free_port;
-use aidb::Options;
-use aidb::command::{Databases, EngineStore};
-use aidb::env::StdEnv;
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::Engine;
+use aidb_engine::Options;
+use aidb_engine::env::StdEnv;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::Engine;
+use aidb_redis::command::{Databases, EngineStore};
 use std::path::Path;
 use std::sync::Arc;
 

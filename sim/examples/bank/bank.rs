@@ -3,11 +3,11 @@
 //! Each record holds the number of a request and the new balances. A client repeats a request until it is acknowledged,
 //! and the number lets the bank recognize one that it has already executed.
 
-use aidb::base::hash::hash64;
 use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
 use aidb_sim::{SimEnv, Test};
 use arbitrary::Arbitrary;
 use std::cell::Cell;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::path::Path;
 
@@ -96,18 +96,22 @@ impl<E: Env> Bank<E> {
     fn append(&mut self) -> io::Result<()> {
         let mut record: Vec<u8> =
             [self.executed].iter().chain(&self.balances).flat_map(|word| word.to_le_bytes()).collect();
-        record.extend(hash64(&record, 0).to_le_bytes());
+        record.extend(checksum_of(&record).to_le_bytes());
         self.log.write_at(&record, self.log_bytes)?;
         self.log_bytes += record.len() as u64;
         Ok(())
     }
 }
 
+fn checksum_of(bytes: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(bytes)
+}
+
 /// Returns `None` for a torn record.
 fn decode(record: &[u8; 8 * WORDS]) -> Option<(u64, Balances)> {
     let words: Vec<u64> = record.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
     let [request, balances @ .., checksum] = <[u64; WORDS]>::try_from(words).ok()?;
-    (checksum == hash64(&record[..8 * (WORDS - 1)], 0)).then_some((request, balances))
+    (checksum == checksum_of(&record[..8 * (WORDS - 1)])).then_some((request, balances))
 }
 
 /// Runs the generated requests, and then compares the balances with those of a bank that never crashes.

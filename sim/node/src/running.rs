@@ -3,7 +3,7 @@
 //!
 //! All other simulated code uses the same type, which avoids recompiling the layers below the server.
 
-pub type RunningEnv = aidb_sim::SimEnv;
+pub(crate) type RunningEnv = aidb_sim::SimEnv;
 
 #[expect(non_upper_case_globals, reason = "stands for a unit struct")]
-pub const RunningEnv: RunningEnv = RunningEnv::RUNNING;
+pub(crate) const RunningEnv: RunningEnv = RunningEnv::RUNNING;

@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn no_seed_violates_anything() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     for (profile, runs) in
         [(Profile::Node, scaled(2, 600)), (Profile::Replica, scaled(1, 300)), (Profile::Redis, scaled(2, 1200))]
     {
@@ -35,7 +35,7 @@ fn one_block_of_seeds_has_every_pair_of_settings_and_faults() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     for seed in 0..scaled(1, 40) {
         assert_eq!(fingerprint(Profile::Node, seed), fingerprint(Profile::Node, seed), "seed {seed}");
     }
@@ -44,7 +44,7 @@ fn the_same_seed_is_the_same_run() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_trace_does_not_change_the_run() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let mut case = Profile::Node.case(1, &Default::default());
     let plain = Profile::Node.run(&case).outcome;
     case.world.record_trace = true;
@@ -69,7 +69,7 @@ fn a_trace_does_not_count_as_server_memory() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn harmless_coincidences_are_not_violations() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     for seed in [93_000_053, 93_002_695, 93_004_279] {
         let case = Profile::Node.case(seed, &Default::default());
         assert_eq!(Profile::Node.run(&case).outcome.violation, None, "seed {seed}");
@@ -80,13 +80,13 @@ fn harmless_coincidences_are_not_violations() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn the_operator_restores_a_corrupt_file_that_has_lost_its_tail() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let case = Profile::Redis.case(919, &Default::default());
     assert_eq!(Profile::Redis.run(&case).outcome.violation, None);
 }
 
 fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let workload = Workload {
         topology,
         has_names: false,
@@ -567,7 +567,7 @@ fn a_user_change_exposes_a_rule_that_bypasses_the_gate() {
 #[test]
 #[cfg(target_os = "linux")]
 fn cases_of_the_first_release_replay() {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/released");
     for profile in [Profile::Redis, Profile::Replica, Profile::Cluster] {
         let case = Case::read(&dir.join(format!("{profile}.simcase"))).unwrap();
@@ -725,7 +725,7 @@ fn shard() -> (usize, usize) {
 
 /// Reads this shard's saved cases. Each reproduces a fixed server bug, and names the planted bug that reintroduces it.
 fn kept_cases() -> Vec<(PathBuf, Case)> {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/node");
     let mut paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();

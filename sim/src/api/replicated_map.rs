@@ -1,8 +1,9 @@
 //! [`map`]: reads a replicated map's contents in the check phase of a multi-node test.
 
 use crate::SimEnv;
-use aidb::replicated::{View, load_stopped};
+use aidb::replicated::View;
 use aidb::{Options, Result};
+use aidb_consensus::replicated::load_stopped;
 use std::path::Path;
 
 /// Reads the map that the test's nodes left in `dir`, without starting them.

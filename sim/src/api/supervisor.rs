@@ -252,7 +252,7 @@ fn serve(own: &Request, mailbox: &Mailbox, mut requests: File, body: Body<'_, Va
     print!("{START_MARKER}");
     eprint!("{START_MARKER}");
     let result = catch_unwind(AssertUnwindSafe(|| body(request.input, calls)));
-    let result = result.map_err(|panic| aidb_engine::internal::message(&*panic).to_owned());
+    let result = result.map_err(|panic| aidb_engine::base::panics::message(&*panic).to_owned());
     mailbox.write(&result);
     print!("{END_MARKER}");
     eprint!("{END_MARKER}");

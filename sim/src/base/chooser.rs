@@ -183,7 +183,7 @@ fn bytes_below(bytes: &mut std::vec::IntoIter<u8>, n: u64) -> u64 {
 /// Returns a pseudorandom number that depends only on `seed`, `site` and `index`. Every fault is decided this way.
 #[inline]
 pub fn roll(seed: u64, site: &str, index: u64) -> u64 {
-    redraw::filter(roll_at(seed ^ aidb::base::hash::hash64(site.as_bytes(), 0), index), index)
+    redraw::filter(roll_at(seed ^ aidb_engine::base::hash::hash64(site.as_bytes(), 0), index), index)
 }
 
 /// [`roll`] with the site already mixed into the seed.

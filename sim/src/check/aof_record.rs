@@ -10,8 +10,8 @@
 
 pub use super::value::StepId;
 use crate::check::value::pad;
-use aidb::base::coding::{Decoder, put_u32};
-use aidb::base::hash::hash64;
+use aidb_engine::base::coding::{Decoder, put_u32};
+use aidb_engine::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 
 /// Minimum length of a batch's first record, which must hold the header.

@@ -13,11 +13,11 @@
 use super::linear::Call;
 use super::promise::each_frame;
 use super::text::Text;
-use aidb::cluster::format::{Write, writes};
 use aidb::env::NodeId;
-use aidb::raft::format::{Record, decode};
-use aidb::raft::wire::format::{Message, MessageKind};
-use aidb::raft::{GroupId, ReplicaId};
+use aidb_consensus::cluster::format::{Write, writes};
+use aidb_consensus::raft::format::{Record, decode};
+use aidb_consensus::raft::wire::format::{Message, MessageKind};
+use aidb_consensus::raft::{GroupId, ReplicaId};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 

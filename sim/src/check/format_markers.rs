@@ -8,12 +8,11 @@
 
 use crate::host::world;
 use crate::runtime::disk::DiskState;
-use aidb::base::checksum::crc32;
-use aidb::log::format::SegmentHeader;
-use aidb::lsm::crypt::{FileKey, FileKind};
-use aidb::lsm::manifest::format::{VersionEdit, decode_current, decode_file, key_header};
 use aidb::{KeyRing, Release};
-use aidb_engine::internal::SegmentHeaderExt;
+use aidb_engine::base::checksum::crc32;
+use aidb_engine::log::format::SegmentHeader;
+use aidb_engine::lsm::crypt::{FileKey, FileKind};
+use aidb_engine::lsm::manifest::format::{VersionEdit, decode_current, decode_file, key_header};
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -22,13 +22,13 @@
 //! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`,
 //! `raft_vote_not_logged`, `raft_wiped_node_votes`, `raft_past_of_lowest_term`, `cluster_generation_reused`.
 
-use aidb::base::hash::hash64;
 use aidb::env::NodeId;
-use aidb::log::FrameKind;
-use aidb::log::format::{FRAME_BYTES, FrameHeader, HEADER_BYTES, SegmentHeader};
-use aidb::raft::format::{Record, State, decode};
-use aidb::raft::wire::format::{Message, MessageKind};
-use aidb::raft::{EntryId, GroupId, HardState, ReplicaId};
+use aidb_consensus::raft::format::{Record, State, decode};
+use aidb_consensus::raft::wire::format::{Message, MessageKind};
+use aidb_consensus::raft::{EntryId, GroupId, HardState, ReplicaId};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::log::FrameKind;
+use aidb_engine::log::format::{FRAME_BYTES, FrameHeader, HEADER_BYTES, SegmentHeader};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -323,7 +323,7 @@ impl Lost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb::raft::Generation;
+    use aidb_consensus::raft::Generation;
 
     fn durable(group: GroupId, kept: Kept) -> Durable {
         Durable { groups: [(group, kept)].into(), ..Durable::default() }

@@ -8,8 +8,8 @@
 //!
 //! **Tripped by** `raft_learner_promoted_early` and `cluster_copy_dropped_early`.
 
-use aidb::base::hash::hash64;
-use aidb::raft::{Members, ReplicaId};
+use aidb_consensus::raft::{Members, ReplicaId};
+use aidb_engine::base::hash::hash64;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The observed state of the nodes so far.

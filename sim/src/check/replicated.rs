@@ -24,10 +24,10 @@
 
 use super::text::Text;
 use super::typed_rows::MAP_PREFIX;
-use aidb::cluster::format::{Write, writes};
-use aidb::raft::Entry;
-use aidb::replicated::format::{USER_KEYS, attached, revision_of, session_of, split_number};
 use aidb::replicated::{Change, ChangeKind, Revision, Versioned};
+use aidb_consensus::cluster::format::{Write, writes};
+use aidb_consensus::raft::Entry;
+use aidb_consensus::replicated::format::{USER_KEYS, attached, revision_of, session_of, split_number};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

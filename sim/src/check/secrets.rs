@@ -12,9 +12,9 @@
 
 use crate::FileContent;
 use crate::check::value::begins_value;
-use aidb::lsm::crypt::KeyHeader;
-use aidb::lsm::manifest::format::key_header;
-use aidb::lsm::table::format::{FOOTER_BYTES, Footer};
+use aidb_engine::lsm::crypt::KeyHeader;
+use aidb_engine::lsm::manifest::format::key_header;
+use aidb_engine::lsm::table::format::{FOOTER_BYTES, Footer};
 use std::collections::BTreeMap;
 
 /// Returns whether logging these values would reveal one of the profiles' keys, each of which repeats a single byte.
@@ -67,8 +67,8 @@ mod tests {
     use crate::check::value::{Stamp, encode};
     use aidb::KeyRing;
     use aidb::env::StdEnv;
-    use aidb::lsm::crypt::{FileKey, FileKind};
-    use aidb::lsm::manifest::format::put_file_header;
+    use aidb_engine::lsm::crypt::{FileKey, FileKind};
+    use aidb_engine::lsm::manifest::format::put_file_header;
 
     fn file(path: &str, bytes: Vec<u8>) -> FileContent {
         FileContent { path: path.into(), durable: bytes.clone(), bytes }

@@ -4,8 +4,8 @@
 //! states, but few runs produce one. Duplicate chunks are common, however, and a replica that accepts one goes on to
 //! request a chunk it has already stored, which is what this checker detects.
 
-use aidb::raft::GroupId;
-use aidb::raft::wire::format::{Message, MessageKind};
+use aidb_consensus::raft::GroupId;
+use aidb_consensus::raft::wire::format::{Message, MessageKind};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,10 +13,10 @@
 //! | a mirror | it has the rows of both maps after one entry, which for its latest read is during the call | `wrong-mirror` |
 
 use super::replicated::{Finding, revision_at};
-use aidb::base::coding::Decoder;
-use aidb::cluster::format::{Write, writes};
-use aidb::raft::Entry;
 use aidb::replicated::Revision;
+use aidb_consensus::cluster::format::{Write, writes};
+use aidb_consensus::raft::Entry;
+use aidb_engine::base::coding::Decoder;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The prefix of the store keys of typed maps.

@@ -12,9 +12,9 @@
 //! reveals its base and its operands in order.
 
 use crate::base::chooser::Salted;
-use aidb::base::coding::{Decoder, put_u32, put_u64};
-use aidb::base::hash::hash64;
 use aidb::lsm::{CompactionFilter, Verdict};
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 
 /// Identifies a step and the values that it writes.

@@ -4,8 +4,8 @@
 //! bytes had been synced: a later frame, the header of the next segment, or the end marker.
 
 use crate::runtime::disk::DiskState;
-use aidb::log::format::{ALIGN, HEADER_BYTES, SegmentHeader};
-use aidb_engine::internal::compact_format::StoredHeader;
+use aidb_engine::log::compact::format::StoredHeader;
+use aidb_engine::log::format::{ALIGN, HEADER_BYTES, SegmentHeader};
 
 /// Returns the highest position that the surviving files of the log in `dir` record as durable.
 pub(crate) fn durable_position(disk: &DiskState, dir: &str) -> u64 {

@@ -10,7 +10,7 @@ use clap::Args;
 type ProfileBugs = (Profile, &'static [(&'static str, &'static str)]);
 
 const OTHER_PROFILES: &[ProfileBugs] =
-    &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
+    &[(Profile::Aof, aidb_engine::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb_engine::lsm::TXN_PLANTED_BUGS)];
 
 /// Enable each planted bug in turn and count the seeds needed to detect it
 ///

@@ -111,13 +111,13 @@ impl Profile {
         match self {
             Profile::Engine => [
                 log_bugs(),
-                aidb::lsm::PLANTED_BUGS.to_vec(),
-                aidb::async_db::PLANTED_BUGS.to_vec(),
+                aidb_engine::lsm::PLANTED_BUGS.to_vec(),
+                aidb_engine::async_db::PLANTED_BUGS.to_vec(),
                 engine::MAP_PLANTED_BUGS.to_vec(),
             ]
             .concat(),
-            Profile::Aof => [log_bugs(), aidb::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
-            Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
+            Profile::Aof => [log_bugs(), aidb_engine::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
+            Profile::Txn => aidb_engine::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Cluster => cluster::planted_bugs(),
             Profile::Redis | Profile::Replica | Profile::Node => node::planted_bugs(self),
         }
@@ -138,9 +138,11 @@ impl Profile {
     /// Returns the declared coverage points.
     pub fn marks(self) -> Vec<&'static str> {
         match self {
-            Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS, engine::LIBRARY_COVERAGE_POINTS].concat(),
-            Profile::Aof => [aidb::aof::MARKS, aidb::aof::STORE_MARKS].concat(),
-            Profile::Txn => aidb::lsm::TXN_MARKS.to_vec(),
+            Profile::Engine => {
+                [aidb_engine::aof::MARKS, aidb_engine::lsm::MARKS, engine::LIBRARY_COVERAGE_POINTS].concat()
+            }
+            Profile::Aof => [aidb_engine::aof::MARKS, aidb_engine::aof::STORE_MARKS].concat(),
+            Profile::Txn => aidb_engine::lsm::TXN_MARKS.to_vec(),
             Profile::Redis | Profile::Replica => Vec::new(),
             Profile::Cluster => cluster::coverage_points(),
             Profile::Node => node::coverage_points(),
@@ -151,7 +153,7 @@ impl Profile {
 /// Returns the planted log bugs that the profiles can detect. The engine and record store check for gaps themselves,
 /// which masks `aof_gap_ignored`, so `tests/it/aof_scenarios.rs` covers that bug.
 fn log_bugs() -> Vec<(&'static str, &'static str)> {
-    aidb::aof::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "aof_gap_ignored").collect()
+    aidb_engine::aof::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "aof_gap_ignored").collect()
 }
 
 impl fmt::Display for Profile {

@@ -13,7 +13,7 @@ pub(crate) mod spread;
 
 use crate::fault::{FaultEvent, FaultPlan};
 use crate::runtime::config::WorldConfig;
-use aidb::base::hash::Map;
+use aidb_engine::base::hash::Map;
 
 /// The faults to inject in one run.
 pub(crate) type Sequence = Vec<FaultEvent>;

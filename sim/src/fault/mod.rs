@@ -20,7 +20,7 @@ pub use network::Cut;
 
 use crate::base::chooser::{Salted, roll, roll_at};
 use crate::base::trace::mix;
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::mem::discriminant;

@@ -21,9 +21,9 @@ use crate::runtime::scheduler::Reason;
 use crate::runtime::tasks::refuse_blocking;
 use crate::runtime::world::{Caller, World, caller};
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
-use aidb::base::hash::hash64;
-use aidb::log::LogError;
 use aidb::{Error, ErrorKind, Result};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::log::LogError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -11,7 +11,7 @@ use crate::fault::{At, Fault, FaultEvent};
 use crate::runtime::scheduler::{Core, Reason, State};
 use crate::runtime::watchdog::unwatched;
 use crate::runtime::world::World;
-use aidb_engine::internal::JobEvent;
+use aidb_engine::blocking::JobEvent;
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@ use crate::base::chooser::roll;
 use crate::runtime::config::WorldConfig;
 use crate::runtime::env::SimEnv;
 use aidb::env::Env;
-use aidb_engine::internal::{KnobCrossed, KnobSpec};
+use aidb_engine::env::knob::{KnobCrossed, KnobSpec};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -58,9 +58,9 @@ const RELEASED: &[&str] = &[
 
 /// Every declared knob, by name.
 pub(crate) static DECLARED: LazyLock<BTreeMap<&'static str, KnobSpec>> = LazyLock::new(|| {
-    let layers = aidb_engine::internal::KNOBS.iter();
+    let layers = aidb_engine::KNOBS.iter();
     #[cfg(all(feature = "replicated-map", target_os = "linux"))]
-    let layers = layers.chain(aidb_cluster::internal::KNOBS);
+    let layers = layers.chain(aidb_consensus::KNOBS);
     layers.copied().flatten().map(|knob| (knob.name, *knob)).collect()
 });
 

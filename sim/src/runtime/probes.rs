@@ -5,7 +5,7 @@ use crate::base::trace::{Event, mix};
 use crate::fault::FaultConfig;
 use crate::runtime::knobs;
 use crate::runtime::world::{Caller, caller};
-use aidb_engine::internal::ProbeHooks;
+use aidb_engine::env::probes::ProbeHooks;
 use std::panic::Location;
 
 /// Prefixes of the entries in `Outcome::marks` for a `sometimes!` that was true, and for one that was only false.

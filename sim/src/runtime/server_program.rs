@@ -1,9 +1,7 @@
 //! [`Program`]: the server that simulated worlds run. The crate `aidb-sim-node` compiles and installs it.
 
-#[cfg(feature = "replicated")]
-use aidb::command::registry::Spec;
-#[cfg(not(feature = "replicated"))]
-use optional::Spec;
+#[cfg(feature = "profiles")]
+use aidb_redis::command::registry::Spec;
 #[cfg(feature = "profiles")]
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -19,6 +17,7 @@ pub struct Program {
     /// The server's coverage points.
     pub marks: &'static [&'static str],
     /// Lists the server's commands.
+    #[cfg(feature = "profiles")]
     pub commands: fn() -> Vec<&'static Spec>,
     /// Lists the server's settings with space-separated sample values (none for free text). Pass true to list only
     /// those that `CONFIG SET` accepts.
@@ -44,32 +43,4 @@ pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
     static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
     let program = || Program::installed().expect("this profile requires the sim-node binary");
     SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
-}
-
-/// Resolves to `aidb`'s `Spec` if the application enables `aidb/command`, and to an empty type otherwise.
-///
-/// [`Program`] is public API in every configuration, and `cfg` cannot test a dependency's features.
-#[cfg(not(feature = "replicated"))]
-#[allow(unreachable_pub, unused_imports, reason = "which items are used depends on the features of `aidb`")]
-mod optional {
-    pub(super) type Spec = <() as Resolve>::Spec;
-
-    pub trait Resolve {
-        type Spec;
-    }
-
-    mod command {
-        pub mod registry {
-            pub enum Spec {}
-        }
-    }
-
-    const _: () = {
-        // Shadows the module above if `aidb::command` exists.
-        use aidb::*;
-
-        impl Resolve for () {
-            type Spec = command::registry::Spec;
-        }
-    };
 }

@@ -458,7 +458,7 @@ impl World {
 
     /// Starts a fiber on a node.
     pub(crate) fn spawn(&self, node: u8, name: String, body: Box<dyn FnOnce()>) -> u32 {
-        let hash = aidb::base::hash::hash64(name.as_bytes(), 0);
+        let hash = aidb_engine::base::hash::hash64(name.as_bytes(), 0);
         if let Some(heartbeat) = &self.heartbeat {
             heartbeat.spawned(&name);
         }

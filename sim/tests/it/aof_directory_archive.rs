@@ -3,12 +3,12 @@
 //! **Invariant:** every reader gets every record, and nothing goes to the wrong archive.
 
 use super::support::run_once;
-use aidb::aof::archive::location;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
-use aidb::log::names::MANIFEST_DIR;
-use aidb::log::verify::verify_store;
 use aidb::{KeyRing, Result};
+use aidb_engine::aof::archive::location;
+use aidb_engine::log::names::MANIFEST_DIR;
+use aidb_engine::log::verify::verify_store;
 use aidb_sim::host::block_on;
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{SimEnv, WorldConfig};
@@ -132,7 +132,7 @@ impl LogTrial<'_> {
 
     fn corrupt_manifest(&self) -> std::io::Result<()> {
         let dir = Path::new(DIR).join(MANIFEST_DIR);
-        let offset = aidb::log::format::HEADER_BYTES as u64 + self.env.below(32);
+        let offset = aidb_engine::log::format::HEADER_BYTES as u64 + self.env.below(32);
         for entry in self.env.disk().list(&dir)? {
             self.env.disk().open(&dir.join(entry.name), OpenMode::ReadWrite)?.write_at(b"corrupted", offset)?;
         }

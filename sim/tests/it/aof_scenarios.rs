@@ -8,10 +8,10 @@
 //! These runs must also detect each of the log's planted bugs within a fixed number of seeds.
 #![allow(clippy::disallowed_types, reason = "the oracle is shared between fibers of one OS thread")]
 
-use aidb::aof::{MARKS, PLANTED_BUGS};
 use aidb::env::{Disk, Env, EnvJoin};
-use aidb::log::{Append, FrameKind, Log, LogOptions, Lsn};
 use aidb::{Error, ErrorKind};
+use aidb_engine::aof::{MARKS, PLANTED_BUGS};
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions, Lsn};
 use aidb_sim::test_scale::{is_whole, scaled};
 use aidb_sim::{Exit, Fault, FaultEvent, Harness, Outcome, Rate, SimEnv, WorldConfig, roll, run};
 use std::cell::RefCell;

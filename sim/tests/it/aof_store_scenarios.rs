@@ -8,8 +8,8 @@ use super::support::{finished, run_fault_free, run_once, run_with_state, shuffle
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, FlushStrategy, Retention, SegmentStatus};
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, read_file};
-use aidb::log::{KeyRing, LogError, Visibility};
 use aidb::{ErrorKind, Result};
+use aidb_engine::log::{KeyRing, LogError, Visibility};
 use aidb_sim::host::block_on;
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};

@@ -5,9 +5,9 @@ use super::support::{
     write_fails,
 };
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
-use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, told};
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};

@@ -1,9 +1,9 @@
 //! Tests writing, relocating and deleting blob files by injecting a fault at each disk operation in turn.
 
 use super::support::{Content, DIR, Db, content, read_and_close, run_fault_free, run_with_state, sync_fails};
-use aidb::base::Result;
-use aidb::lsm::ops::repair::{RepairOptions, repair_in};
 use aidb::lsm::{Compression, Engine, Options};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::ops::repair::{RepairOptions, repair_in};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
 use aidb_sim::{Harness, Loss, SimEnv};
 use std::cell::RefCell;

@@ -3,8 +3,9 @@
 
 use super::support::{DIR, Db, finished, verified, with_planted_bug};
 use aidb::env::{Disk, Env};
-use aidb::lsm::{BOUND_PLANTED_BUGS, Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
 use aidb::{ErrorKind, Result};
+use aidb_engine::lsm::BOUND_PLANTED_BUGS;
 use aidb_sim::{SimEnv, run, story};
 use std::cell::Cell;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! Moves tables to the cold directory and back, injecting a crash, power loss or disk error at each operation in turn.
 
 use super::support::{DIR, fail_everywhere, run_with_state, small, sync_fails, verified};
-use aidb::base::Result;
 use aidb::env::{Disk, Env};
 use aidb::lsm::{ColdStorage, Engine, Options};
+use aidb_engine::base::Result;
 use aidb_sim::story::{files, healed, world};
 use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::cell::Cell;

@@ -4,7 +4,8 @@
 use super::support::{DIR, Db, run_once, with_planted_bug};
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::merge::Append;
-use aidb::lsm::{BEHIND_PLANTED_BUGS, Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::lsm::BEHIND_PLANTED_BUGS;
 use aidb_sim::story::world;
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{At, Fault, FaultEvent, SimEnv, Violation};

@@ -1,9 +1,9 @@
 //! Tests key rotation by injecting a crash and a power loss at each disk operation in turn.
 
 use super::support::{Content, DIR, collected, finished, read_and_close, verified};
-use aidb::base::Result;
 use aidb::lsm::{Engine, KeyspaceOptions, Options};
 use aidb::{ErrorKind, KeyRing};
+use aidb_engine::base::Result;
 use aidb_sim::story::{crash_at_each, files, flip, healed, process, told};
 use aidb_sim::{Harness, SimEnv};
 

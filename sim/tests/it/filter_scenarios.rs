@@ -1,7 +1,8 @@
 //! Tests that compaction filters do not affect snapshots taken during the compaction.
 
 use super::support::{run_once, with_planted_bug};
-use aidb::lsm::{CompactionFilter, Engine, FILTER_PLANTED_BUGS, Options, Snapshot, Verdict};
+use aidb::lsm::{CompactionFilter, Engine, Options, Snapshot, Verdict};
+use aidb_engine::lsm::FILTER_PLANTED_BUGS;
 use aidb_sim::SimEnv;
 use aidb_sim::story::world;
 use std::sync::{Arc, OnceLock};

@@ -2,13 +2,13 @@
 //! its stored offset.
 
 use super::support::{fail_everywhere, power_fails, small};
-use aidb::base::Result;
-use aidb::command::db::Follower;
-use aidb::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan, find_command};
 use aidb::lsm::Engine;
-use aidb::persistence::append_only::format::{Found, parse, put_command};
-use aidb::replication::ReplicationId;
-use aidb::resp::{Encoder, Protocol};
+use aidb_engine::base::Result;
+use aidb_redis::command::db::Follower;
+use aidb_redis::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan, find_command};
+use aidb_redis::persistence::append_only::format::{Found, parse, put_command};
+use aidb_redis::replication::ReplicationId;
+use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, process};
 use aidb_sim::{FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 
 use super::support::{fail_everywhere, run_with_state, small, with_planted_bug};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb::log::{Append, FrameKind, Log, LogOptions};
 use aidb::lsm::Engine;
 use aidb::{ErrorKind, Result};
+use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use aidb_sim::story::{healed, process, world};
 use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::cell::RefCell;

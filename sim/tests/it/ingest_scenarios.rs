@@ -4,9 +4,10 @@ use super::support::{
     Content, DIR, Db, content, fail_everywhere, finished, power_fails, read_and_close, run_once, run_with_state,
     shuffled, small, sync_fails, verified, with_planted_bug, write_fails,
 };
-use aidb::base::{ErrorKind, Result};
 use aidb::env::{Env, EnvJoin};
-use aidb::lsm::{Engine, INGEST_PLANTED_BUGS, Options, PLANTED_BUGS};
+use aidb::lsm::{Engine, Options};
+use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::lsm::{INGEST_PLANTED_BUGS, PLANTED_BUGS};
 use aidb_sim::story::{healed, world};
 use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};

@@ -42,7 +42,7 @@ fn every_declared_knob_is_listed_once() {
     let mut declared: Vec<&str> = lists.flat_map(|(_, list)| literals_after(list, " = \"")).collect();
     declared.sort_unstable();
 
-    let layers = aidb_engine::internal::KNOBS.iter().chain(aidb_cluster::internal::KNOBS);
+    let layers = aidb_engine::KNOBS.iter().chain(aidb_consensus::KNOBS);
     let listed: std::collections::BTreeSet<&str> = layers.copied().flatten().map(|knob| knob.name).collect();
     assert_eq!(declared, Vec::from_iter(listed), "a name is used twice, or a layer is missing from `KNOBS`");
 

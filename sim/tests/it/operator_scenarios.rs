@@ -7,8 +7,8 @@ use super::support::{Content, DIR, Db, content, power_fails, run_fault_free, sma
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::repair_in;
-use aidb::lsm::set_aside::SetAside;
 use aidb::{ColdStorage, ErrorKind, MapDef, Options, RepairOptions, Result};
+use aidb_engine::lsm::set_aside::SetAside;
 use aidb_sim::story::{healed, process, told};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{FaultEvent, Harness, SimEnv};

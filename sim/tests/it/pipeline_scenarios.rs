@@ -6,8 +6,9 @@
 
 use super::programs::said;
 use aidb::env::EnvJoin;
-use aidb::lsm::{Engine, PIPELINE_PLANTED_BUGS, Snapshot};
+use aidb::lsm::{Engine, Snapshot};
 use aidb::{Durability, KeyspaceOptions, Options, Result, WriteBatch};
+use aidb_engine::lsm::PIPELINE_PLANTED_BUGS;
 use aidb_sim::SimEnv;
 use aidb_sim::test_scale::scaled;
 

@@ -1,10 +1,11 @@
 //! Repairs corrupt databases, injecting a crash, power loss or read error at each disk operation in turn.
 
 use super::support::{Content, DIR, both_keyspaces, power_fails, read_and_close, small, with_planted_bug};
-use aidb::base::Result;
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
-use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
-use aidb::lsm::{Engine, KeyspaceOptions, Options, PLANTED_BUGS, REPAIR_PLANTED_BUGS, WriteBatch};
+use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
+use aidb_engine::lsm::{PLANTED_BUGS, REPAIR_PLANTED_BUGS};
 use aidb_sim::story::{files, flip, healed, process, world};
 use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};

@@ -8,9 +8,9 @@ use super::support::{
     Content, DIR, Db, collected, content, finished, read_and_close, run_fault_free, run_with_state, small, sync_fails,
     write_fails,
 };
-use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
+use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};

@@ -3,9 +3,9 @@
 
 use super::support::{Db, run_fault_free, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
-use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, Env};
 use aidb::lsm::{CompactionStyle, Compression, Durability, Engine, KeyspaceOptions, Options, Statistics};
+use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{Fault, FaultEvent, SimEnv, story};
 use std::time::Duration;

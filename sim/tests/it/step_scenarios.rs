@@ -2,13 +2,14 @@
 //! or not at all, and leave nothing behind.
 
 use super::support::{fail_everywhere, power_fails, run_with_state, small, with_planted_bug, write_fails};
-use aidb::base::Result;
-use aidb::command::find_command;
-use aidb::command::store::{Position, Walk};
-use aidb::command::{Context, Databases, EngineStore, HAS_HANDLER_BUGS, MemoryStore, Plan, STEP_PLANTED_BUGS, Store};
 use aidb::env::{Env, StdEnv};
 use aidb::lsm::{Engine, Options, Value, WriteBatch};
-use aidb::resp::{Encoder, Protocol};
+use aidb_engine::base::Result;
+use aidb_redis::command::store::{Position, Walk};
+use aidb_redis::command::{
+    Context, Databases, EngineStore, HAS_HANDLER_BUGS, MemoryStore, Plan, STEP_PLANTED_BUGS, Store, find_command,
+};
+use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, world};
 use aidb_sim::{FaultEvent, Outcome, SimEnv, WorldConfig, run};
 use std::cell::Cell;

@@ -12,7 +12,7 @@ fn random_seeds_pass() {
     let runs = scaled(60, 1_200);
     let totals = campaign::check(Profile::Txn, 0..runs);
     assert!(totals.crash_runs > runs * 29 / 100, "only {} of the runs crashed", totals.crash_runs);
-    let missed: Vec<_> = aidb::lsm::TXN_MARKS.iter().filter(|mark| !totals.marks.contains_key(**mark)).collect();
+    let missed: Vec<_> = aidb_engine::lsm::TXN_MARKS.iter().filter(|mark| !totals.marks.contains_key(**mark)).collect();
     assert!(missed.is_empty(), "never reached: {missed:?}");
 }
 

@@ -5,8 +5,8 @@
 use super::*;
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::{Disk, Env, StdEnv};
-use aidb::log::KeyRing;
 use aidb::{DB, Durability, Options};
+use aidb_engine::log::KeyRing;
 use aidb_sim::{AckLog, RecordedTest, record, test_scale};
 
 const ROUNDS: u32 = 3;

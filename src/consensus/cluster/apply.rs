@@ -8,15 +8,14 @@ use super::format::{self, Applied, Write};
 use super::generations::buffered;
 use super::incoming::IncomingMemory;
 use super::replica::ReplicaStore;
-use crate::base::key::SeqNum;
-use crate::base::memory_pool::Reservation;
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::{Entry, EntryId, Generation, LeaderTerm, Members, SnapshotReader, StateMachine};
 use ::bytes::Bytes;
-use aidb_engine::internal::EngineExt;
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -63,7 +62,6 @@ impl FlushedIndex {
 
 impl<E: Env> ReplicaStore<E> {
     /// Charges large entries from the leader to `reservation`. `on_charge` runs on the Raft worker and must not block.
-    #[doc(hidden)]
     pub fn charge_entries_to(&self, reservation: Reservation, on_charge: Arc<dyn Fn() + Send + Sync>) {
         self.flushed.lock().incoming = Some(IncomingMemory::new(reservation, on_charge));
     }

@@ -18,18 +18,15 @@ use super::generations::buffered;
 use super::merged_walk::MergedWalk;
 use super::node::LOG_DIR;
 use super::replica::Pending;
-use crate::base::key::ValueKind;
-use crate::base::release::Need;
-use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
-use crate::log::KeyRing;
-use crate::lsm::{Durability, Engine, Options, Value, WriteBatch};
-use crate::planted;
 use crate::raft::{self, EntryId, Generation, GroupId, NodeConfig};
-use crate::store::{Peers, Readers};
-use crate::store::{Position, Store, Walk};
-use aidb_engine::internal::WriteBatchExt;
-use aidb_store::internal::readers_of;
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::base::release::Need;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::log::KeyRing;
+use aidb_engine::lsm::{Durability, Engine, Options, Value, WriteBatch};
+use aidb_engine::planted;
+use aidb_engine::store::{Peers, Position, Readers, Store, Walk};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -149,7 +146,7 @@ impl<E: Env> Store for GroupStore<E> {
     }
 
     fn readers(&self) -> Readers {
-        readers_of(&self.engine, Peers::Future)
+        Readers::of(&self.engine, Peers::Future)
     }
 
     fn require(&self, need: Need<'_>) -> Result<()> {
@@ -164,9 +161,9 @@ impl<E: Env> Store for GroupStore<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::NodeId;
-    use crate::log::test_env::TestEnv;
     use crate::raft::StoppedLog;
+    use aidb_engine::env::NodeId;
+    use aidb_engine::log::test_env::TestEnv;
 
     /// Returns whether all data survives a power loss immediately after the bootstrap.
     fn survives_power_loss(bug: Option<&'static str>) -> bool {

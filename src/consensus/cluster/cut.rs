@@ -26,11 +26,11 @@
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 
 use super::Node;
-use crate::env::{Env, Mono, Mutex};
-use crate::planted;
 use crate::raft::{Confirmation, OnConfirmed};
-use crate::store::Store;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, Mono, Mutex};
+use aidb_engine::planted;
+use aidb_engine::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

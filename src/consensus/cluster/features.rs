@@ -8,17 +8,18 @@
 
 use super::format::{self, Write};
 use super::replica::ReplicaStore;
-use crate::base::Result;
-use crate::base::release::Need;
-use crate::env::Env;
-use crate::planted;
-#[cfg(feature = "databases")]
-use aidb_command::internal::need_of_key;
-use aidb_engine::internal::unless_full;
-use aidb_store::key_layout::feature_keys;
+use aidb_engine::base::Result;
+use aidb_engine::base::release::Need;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::gate::unless_full;
+use aidb_engine::planted;
+use aidb_engine::store::key_layout::feature_keys;
 
 /// The feature key of a replicated map with typed maps. It needs no marker, because older releases reject the key itself.
 pub(crate) const TYPED_MAPS_KEY: &[u8] = b"\x00featuretyped-maps";
+
+/// Returns the release that data with this key requires. Fails if this binary lacks the feature.
+pub type NeedOfKey = fn(&[u8]) -> Result<Option<Need<'static>>>;
 
 /// Keys that belong to a feature, in a store without databases.
 pub(crate) struct FeatureKeys {
@@ -46,7 +47,7 @@ impl<E: Env> ReplicaStore<E> {
         match features.iter().find(|FeatureKeys { range: (from, to), .. }| (*from..*to).contains(&key)) {
             Some(feature) => Ok(Some(feature.need)),
             None if key == TYPED_MAPS_KEY => Ok(None),
-            None => need_of_key(key),
+            None => (self.need_of_key)(key),
         }
     }
 
@@ -58,7 +59,6 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Registers additional `features`, and writes the format marker for each one that appears in the applied data.
     /// Must be called before the node starts.
-    #[cfg(feature = "replicated")]
     pub(crate) fn watch_features(&self, features: &'static [FeatureKeys]) -> Result<()> {
         for FeatureKeys { range: (from, to), .. } in *self.feature_keys.get_or_init(|| features) {
             self.mark_for_first(1, from, to)?;
@@ -84,11 +84,13 @@ impl<E: Env> ReplicaStore<E> {
     }
 }
 
-/// Rejects the feature keys of the Redis databases, because only the commands know which format marker each one needs.
-#[cfg(not(feature = "databases"))]
-fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {
-    if key.starts_with(aidb_store::key_layout::FEATURE_PREFIX) {
-        return Err(crate::Error::invalid_argument(
+/// The [`NeedOfKey`] of a store without Redis databases.
+///
+/// # Errors
+/// The key is one of their feature keys.
+pub fn reject_feature_keys(key: &[u8]) -> Result<Option<Need<'static>>> {
+    if key.starts_with(aidb_engine::store::key_layout::FEATURE_PREFIX) {
+        return Err(aidb_engine::Error::invalid_argument(
             "the data belongs to an aikv server, not to a replicated map: open it with aikv",
         ));
     }

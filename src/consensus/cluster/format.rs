@@ -35,8 +35,8 @@
 //! Example: `put("k", "v")` is `01  01 01000000 01000000 6b 76`.
 
 use super::cut::CutId;
-use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::raft::{EntryId, Generation, Members, ReplicaId};
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 
 const VERSION: u8 = 1;
 /// Length of the generation prefix that precedes the store key in an engine key.

@@ -3,12 +3,12 @@
 use super::format::engine_key;
 use super::merged_walk::MergedWalk;
 use super::replica::Pending;
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::lsm::{Snapshot, Value};
 use crate::raft::Generation;
-use crate::store::{EngineSlice, Store, Walk};
-use aidb_store::internal::FixedStore;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{Snapshot, Value};
+use aidb_engine::store::fixed::FixedStore;
+use aidb_engine::store::{EngineSlice, Store, Walk};
 use std::sync::Arc;
 
 /// A read-only engine snapshot, overlaid with the writes that were pending when it was taken.

@@ -6,14 +6,14 @@
 
 use super::format::{self, Applied, GENERATION_BYTES, Write};
 use super::replica::ReplicaStore;
-use crate::base::Result;
 use crate::cluster::knobs;
-use crate::env::Env;
-use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
-use crate::planted;
 use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
-use aidb_engine::internal::{EngineExt, ErrorExt, SortedMap};
+use aidb_engine::base::Result;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
+use aidb_engine::planted;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -202,7 +202,7 @@ impl<E: Env> ReplicaStore<E> {
             let dir = self.engine.path().display();
             let message =
                 format_args!("{dir} belongs to a cluster of {nodes} nodes, but --cluster-nodes lists {configured}");
-            return Err(crate::Error::invalid_argument(message));
+            return Err(aidb_engine::Error::invalid_argument(message));
         }
         Ok(last)
     }
@@ -223,9 +223,9 @@ impl<E: Env> ReplicaStore<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::test_env::TestEnv;
-    use crate::lsm::Options;
     use crate::raft::{Entry, Members, StateMachine};
+    use aidb_engine::log::test_env::TestEnv;
+    use aidb_engine::lsm::Options;
     use std::collections::BTreeMap;
     use std::path::Path;
     use std::sync::Arc;
@@ -237,7 +237,7 @@ mod tests {
         let durability = Durability::Buffered;
         let options = Options { wal, durability, memtable_bytes: 4 << 10, ..Options::default() };
         let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
-        ReplicaStore::all(&engine, 1, 0, 3).remove(0)
+        ReplicaStore::all(&engine, 1, 0, 3, crate::cluster::reject_feature_keys).remove(0)
     }
 
     /// Returns all data of `generation`, except its applied index.

@@ -3,9 +3,9 @@
 //! A follower cannot refuse an entry, so the charge ignores the pool's limits. It makes the server shrink its caches,
 //! and makes large client requests wait until the entry has been applied.
 
-use crate::base::memory_pool::Reservation;
 use crate::cluster::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 
 /// An entry exists as a message, in a log frame and in the engine's write batch.

@@ -1,4 +1,4 @@
-//! The thresholds of the replicated stores that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of the replicated stores that the simulator lowers; see `aidb_engine::env::knob::Knob`.
 
 aidb_engine::declare_knobs! {
     /// Target entry size. A batch that would exceed it goes into a new entry.

@@ -7,12 +7,12 @@
 //! **Tripped by** `repair_trusts_lossy_tables`.
 
 use super::stopped::find_node;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, write_file_atomic};
-use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
-use crate::lsm::set_aside::{DAMAGED_DIR, LOSSY};
-use crate::planted;
-use aidb_engine::internal::exists;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::file_check::exists;
+use aidb_engine::env::{Disk, Env, write_file_atomic};
+use aidb_engine::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
+use aidb_engine::lsm::set_aside::{DAMAGED_DIR, LOSSY};
+use aidb_engine::planted;
 use std::path::Path;
 
 /// Returns whether the tables in `dir` are marked lossy.
@@ -38,7 +38,7 @@ pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
 /// Repairs a [node's tables](has_tables_of_node), and marks them lossy if entries are dropped.
 ///
 /// # Errors
-/// Same as [`repair`](crate::repair).
+/// Same as [`repair`](aidb_engine::repair).
 pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
     if options.dry_run || is_lossy(env, dir)? {
         return repair_in(env, dir, options);
@@ -67,7 +67,7 @@ pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     #[test]
     fn an_unreadable_marker_is_not_a_missing_one() {

@@ -3,11 +3,11 @@
 //! Both sources reflect the same point in time. Each scan owns its sources and is used by one thread.
 
 use super::format::{GENERATION_BYTES, engine_key};
-use crate::base::Result;
-use crate::lsm::Cursor;
 use crate::raft::Generation;
-use crate::store::Walk;
 use ::bytes::Bytes;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Cursor;
+use aidb_engine::store::Walk;
 use std::cmp::Ordering;
 
 /// A key with its new value, or a deletion.

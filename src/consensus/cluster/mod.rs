@@ -37,38 +37,31 @@ mod apply;
 mod bootstrap;
 pub mod bus;
 pub mod cut;
-#[cfg(feature = "databases")]
-mod databases;
 mod features;
 pub mod format;
 mod frozen;
 mod generations;
 mod incoming;
 pub(crate) mod knobs;
-pub(crate) mod lossy_marker;
+pub mod lossy_marker;
 mod merged_walk;
 pub mod metadata;
 pub mod node;
 mod planted;
-#[cfg(feature = "replicated")]
-pub(crate) mod repair;
+pub mod repair;
 pub mod replica;
 mod spliced;
 mod stopped;
-#[cfg(all(test, feature = "databases"))]
+#[cfg(test)]
 mod tests;
-#[cfg(feature = "replicated")]
-pub(crate) mod unquarantine;
+pub mod unquarantine;
 
 pub use bootstrap::Bootstrap;
-#[cfg(feature = "databases")]
-pub use databases::Latest;
-#[cfg(feature = "replicated")]
 pub(crate) use features::{FeatureKeys, TYPED_MAPS_KEY};
+pub use features::{NeedOfKey, reject_feature_keys};
 pub use lossy_marker::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 pub use planted::PLANTED_BUGS;
-#[cfg(feature = "replicated")]
 pub(crate) use replica::PositionedWrites;
 pub use replica::ReplicaStore;
 pub use stopped::{Stopped, find_node};

@@ -16,17 +16,16 @@
 //! write confirmed before it began, and its own writes are durable on a majority. **Tripped by**
 //! `raft_read_without_proof` and `raft_reply_before_commit`.
 
+use super::features::NeedOfKey;
 use super::replica::ReplicaStore;
-use crate::base::{Error, Result};
-use crate::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
-use crate::lsm::{Durability, Engine, Options};
-use crate::planted;
 use crate::raft::{
     self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
-#[cfg(feature = "replicated")]
-use aidb_engine::internal::EngineExt;
-use aidb_engine::internal::{ErrorExt, logging, report_panic};
+use aidb_engine::base::panics::report_panic;
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
+use aidb_engine::lsm::{Durability, Engine, Options};
+use aidb_engine::planted;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,15 +51,13 @@ pub struct Node<E: Env> {
     raft: raft::Node<E>,
     failure: Mutex<E, Option<Error>>,
     threads: Mutex<E, Vec<E::Join>>,
-    #[cfg(feature = "databases")]
-    pub(super) prepare: std::sync::OnceLock<Box<super::databases::PrepareHook<E>>>,
 }
 
-/// State that an application derives from a group's store, and has to rebuild whenever leadership changes.
-pub(crate) trait ServedState<E: Env>: Send + Sync {
-    /// Calls `switch_store` while nothing uses the store, and then reloads the state from it.
-    fn reload(&self, node: &Node<E>, is_leader: bool, switch_store: &dyn Fn()) -> Result<()>;
-}
+/// Rebuilds the state that an application derives from a group's store, whenever leadership changes.
+///
+/// Its first argument says whether this node now leads. It has to call the second, which switches the store, while
+/// nothing uses that store.
+pub type Reload = Arc<dyn Fn(bool, &dyn Fn()) -> Result<()> + Send + Sync>;
 
 struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
@@ -87,8 +84,9 @@ impl<E: Env> Node<E> {
         groups: usize,
         member: NodeConfig,
         net: Arc<dyn Net>,
+        need_of_key: NeedOfKey,
     ) -> Result<Node<E>> {
-        Node::open_with_later(env, dir, options, (groups, 0), member, net)
+        Node::open_with_later(env, dir, options, (groups, 0), member, net, need_of_key)
     }
 
     /// Like [`open`](Self::open), with `groups` groups followed by `later` deferred ones that wait for
@@ -104,18 +102,18 @@ impl<E: Env> Node<E> {
         (groups, later): (usize, usize),
         member: NodeConfig,
         net: Arc<dyn Net>,
+        need_of_key: NeedOfKey,
     ) -> Result<Node<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
         let engine = Engine::open_among_peers(env, dir, options)?;
         let env = engine.env().clone();
-        let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes);
+        let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes, need_of_key);
         let log_dir = dir.join(LOG_DIR);
         let created = env.disk().create_dir_all(&log_dir);
         created.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
-        #[cfg(feature = "replicated")]
         raft.send_chunks_ahead(groups, super::generations::position_after);
         stores[0].drop_dead_generations()?;
         for store in &stores {
@@ -132,8 +130,6 @@ impl<E: Env> Node<E> {
             raft,
             failure: Mutex::<E, _>::new(None),
             threads: Mutex::<E, _>::new(Vec::new()),
-            #[cfg(feature = "databases")]
-            prepare: Default::default(),
         })
     }
 
@@ -153,13 +149,11 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the underlying Raft node.
-    #[cfg(feature = "replicated")]
-    pub(crate) fn raft(&self) -> &raft::Node<E> {
+    pub fn raft(&self) -> &raft::Node<E> {
         &self.raft
     }
 
     /// Returns the leader term if this node leads the group but cannot serve it because of corruption.
-    #[cfg(feature = "replicated")]
     pub(super) fn unopened(&self, group: usize) -> Option<LeaderTerm> {
         let unopened = self.groups[group].unopened.load(Ordering::Relaxed);
         self.raft.lead(GroupId::at(group)).filter(|lead| lead.0 == unopened && self.lead(group).is_none())
@@ -181,14 +175,12 @@ impl<E: Env> Node<E> {
 
     /// Like [`lead`](Self::lead), but also delays leadership transfers until the pin is dropped. Hold the pin until the
     /// work is confirmed.
-    #[doc(hidden)]
     pub fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
         let pin = self.raft.pin(GroupId::at(group));
         self.lead(group).map(|lead| (lead, pin))
     }
 
     /// Reports that a peer's process has exited; see [`raft::Node::node_ended`].
-    #[doc(hidden)]
     pub fn node_ended(&self, node: NodeId) {
         self.raft.node_ended(node);
     }
@@ -271,19 +263,16 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns whether the group's local replica is recovering; see [`raft::Node::is_recovering`].
-    #[doc(hidden)]
     pub fn is_recovering(&self, group: usize) -> bool {
         self.raft.is_recovering(GroupId::at(group))
     }
 
     /// Returns whether every group's log is empty, in which case the directory holds no acknowledged writes.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         (0..self.groups()).all(|group| self.progress(group).1 <= raft::BASE.index)
     }
 
     /// Returns whether this node has seen an election in the group.
-    #[doc(hidden)]
     pub fn has_had_election(&self, group: usize) -> bool {
         self.term(group) > raft::BASE.term
     }
@@ -298,8 +287,8 @@ impl<E: Env> Node<E> {
         self.raft.confirm(GroupId::at(group), lead, on_confirmed);
     }
 
-    /// Switches a group's store and `state` to the current term. Returns whether leadership changed.
-    pub(super) fn follow_with(&self, group: usize, state: Option<&dyn ServedState<E>>) -> Result<bool> {
+    /// Switches a group's store to the current term. Returns whether leadership changed.
+    fn follow(&self, group: usize, reload: Option<&Reload>) -> Result<bool> {
         let id = GroupId::at(group);
         let Group { store, served, .. } = &self.groups[group];
         let lead = self.raft.lead(id).unwrap_or_default();
@@ -310,8 +299,8 @@ impl<E: Env> Node<E> {
         served.store(NEEDS_REOPEN, Ordering::Release);
         let is_leader = lead.0 != 0;
         let begin = || store.begin(is_leader.then_some(lead));
-        let opened = match state {
-            Some(state) => state.reload(self, is_leader, &begin),
+        let opened = match reload {
+            Some(reload) => reload(is_leader, &begin),
             None => {
                 begin();
                 Ok(())
@@ -328,15 +317,14 @@ impl<E: Env> Node<E> {
         Ok(true)
     }
 
-    /// Starts the node's threads. `states` belong to the first groups. `changed` is called when a group's leader
+    /// Starts the node's threads. `reloads` belong to the first groups. `changed` is called when a group's leader
     /// changes, when this node starts or stops serving a group, and when the node stops.
+    ///
+    /// # Errors
+    /// A thread cannot be spawned.
     #[inline(never)]
-    pub(crate) fn start_with(
-        self: &Arc<Self>,
-        states: Vec<Arc<dyn ServedState<E>>>,
-        changed: Arc<dyn Fn() + Send + Sync>,
-    ) -> std::io::Result<()> {
-        assert!(states.len() <= self.groups.len(), "more database sets than groups");
+    pub fn start(self: &Arc<Self>, reloads: Vec<Reload>, changed: Arc<dyn Fn() + Send + Sync>) -> std::io::Result<()> {
+        assert!(reloads.len() <= self.groups.len(), "more database sets than groups");
         for worker in 0..self.raft.workers() {
             let on_exit = changed.clone();
             self.spawn("aikv-raft", "runs Raft", move |node| {
@@ -346,7 +334,7 @@ impl<E: Env> Node<E> {
             })?;
         }
         self.spawn("aikv-raft-aside", "truncates the Raft log", |node| node.raft.run_background())?;
-        self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&states, &*changed))
+        self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&reloads, &*changed))
     }
 
     /// Spawns a thread that stops the node if it fails or panics.
@@ -377,19 +365,16 @@ impl<E: Env> Node<E> {
 
     /// Stops the node if a flush, compaction or repair has poisoned the engine. Otherwise an idle node would look
     /// healthy until its next write, although it no longer scrubs or repairs its data.
-    #[cfg(feature = "replicated")]
     pub(crate) fn stop_if_poisoned(&self) {
         self.stop_on_error(self.engine.poison_error().map_or(Ok(()), Err));
     }
 
     /// Stops the node if its directory or its Raft log has been deleted, which an idle node would not notice.
-    #[cfg(feature = "replicated")]
     pub(crate) fn check_files(&self) {
-        use aidb_engine::internal::LogExt;
         self.stop_on_error(self.raft.shared_log().check_files());
     }
 
-    fn run_follow(&self, states: &[Arc<dyn ServedState<E>>], changed: &dyn Fn()) -> Result<()> {
+    fn run_follow(&self, reloads: &[Reload], changed: &dyn Fn()) -> Result<()> {
         let mut seen = None;
         loop {
             let read_state = || {
@@ -408,7 +393,7 @@ impl<E: Env> Node<E> {
             let ended = current.1;
             seen = Some(current);
             for group in 0..self.groups.len() {
-                self.follow_with(group, states.get(group).map(Arc::as_ref))?;
+                self.follow(group, reloads.get(group))?;
             }
 
             changed();
@@ -434,7 +419,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Stops the node immediately, simulating a crash.
-    pub(crate) fn halt(&self) {
+    pub fn halt(&self) {
         self.raft.close();
         self.raft.watch().wait(&self.env, None, || self.has_ended());
     }

@@ -10,13 +10,13 @@
 
 use super::generations::buffered;
 use super::{Node, format};
-use crate::base::Result;
-use crate::base::key::SeqNum;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::{Generation, GroupId, RepairOrder};
-use aidb_engine::internal::{EngineExt, SortedMap};
+use aidb_engine::base::Result;
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::collections::BTreeSet;
 
 /// The corrupt tables in a node's engine and the generations that they affect.

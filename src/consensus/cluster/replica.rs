@@ -25,27 +25,22 @@
 
 use super::apply::FlushedIndex;
 use super::cut::{CutId, Cuts};
-use super::features::FeatureKeys;
+use super::features::{FeatureKeys, NeedOfKey};
 use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
 use super::generations::{GenerationTable, ReceivedChunks};
 use super::merged_walk::{MergedWalk, PointWrite, RangeDelete};
-use crate::base::key::ValueKind;
-use crate::base::limits::KEY_BYTES_MAX;
-use crate::base::release::Need;
-use crate::base::{Error, Result};
 use crate::cluster::knobs;
-use crate::env::{Env, Mutex, RwLock};
-use crate::lsm::{Engine, Value, WriteBatch};
-use crate::planted;
 use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
-use crate::store::{MemoryStore, Position, Store, Walk};
-use crate::store::{Peers, Readers};
 use ::bytes::Bytes;
-#[cfg(feature = "replicated")]
-use aidb_engine::internal::EngineExt;
-use aidb_engine::internal::{DbIteratorExt, WriteBatchExt};
-use aidb_store::internal::readers_of;
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::base::limits::KEY_BYTES_MAX;
+use aidb_engine::base::release::Need;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, Mutex, RwLock};
+use aidb_engine::lsm::{Engine, Value, WriteBatch};
+use aidb_engine::planted;
+use aidb_engine::store::{MemoryStore, Peers, Position, Readers, Store, Walk};
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -74,6 +69,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
+    pub(super) need_of_key: NeedOfKey,
     /// The index of the next proposed entry. Only valid while this node is the leader.
     pub(super) next_index: AtomicU64,
     /// Whether batches may embed their log positions. If so, `next_index` changes only while `pending` is locked.
@@ -271,7 +267,13 @@ fn between<'n>(
 impl<E: Env> ReplicaStore<E> {
     /// Creates the stores for `groups` groups on `engine`, in a cluster of `nodes` nodes. The last `later` groups are
     /// deferred, and may have started after others received snapshots.
-    pub(super) fn all(engine: &Engine<E>, groups: usize, later: usize, nodes: u64) -> Vec<Arc<ReplicaStore<E>>> {
+    pub(super) fn all(
+        engine: &Engine<E>,
+        groups: usize,
+        later: usize,
+        nodes: u64,
+        need_of_key: NeedOfKey,
+    ) -> Vec<Arc<ReplicaStore<E>>> {
         let numbers = Arc::new(Mutex::<E, _>::new(GenerationTable::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
         let store = |index| ReplicaStore {
@@ -289,6 +291,7 @@ impl<E: Env> ReplicaStore<E> {
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
             feature_keys: OnceLock::new(),
+            need_of_key,
             next_index: AtomicU64::new(0),
             embeds_positions: AtomicBool::new(false),
             pending: RwLock::<E, _>::new(Pending::default()),
@@ -350,13 +353,11 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Fails while the cluster is out of disk space, when only batches with a range deletion are accepted.
-    #[cfg(feature = "replicated")]
     pub(crate) fn check_room(&self) -> Result<()> {
         self.pending.read().no_space_error.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the memory used by the group's log as of the last tick.
-    #[doc(hidden)]
     pub fn log_memory_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
     }
@@ -367,7 +368,6 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Returns whether the engine lacks the disk space to flush. Log appends may still succeed.
-    #[cfg(feature = "replicated")]
     pub(crate) fn lacks_space(&self) -> bool {
         self.engine.lacks_space()
     }
@@ -393,13 +393,11 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Like [`Store::write`], but only under `lead`. Success implies that all reads since that term began saw its data.
-    #[cfg(feature = "replicated")]
-    pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
+    pub fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
         self.write_positioned(lead, writes, None)
     }
 
     /// Like [`write_under`](Self::write_under), with extra writes that depend on the batch's log position.
-    #[cfg(feature = "replicated")]
     pub(crate) fn write_positioned(
         &self,
         lead: LeaderTerm,
@@ -412,7 +410,6 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Allows [`PositionedWrites`]. Call it before the node starts.
-    #[cfg(feature = "replicated")]
     pub(crate) fn allow_positioned_writes(&self) {
         self.embeds_positions.store(true, Ordering::SeqCst);
     }
@@ -432,7 +429,6 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Fails unless this node is still the leader in term `lead`. Success implies that all reads since that term began
     /// saw its data.
-    #[cfg(feature = "replicated")]
     pub(crate) fn check_lead(&self, lead: LeaderTerm) -> Result<()> {
         planted!(self.engine.env(), "replicated_writes_under_later_lead" => if self.is_leading() { return Ok(()) });
         if self.pending.read().phase == Phase::Leading(lead) { Ok(()) } else { Err(not_leader()) }
@@ -623,7 +619,7 @@ impl<E: Env> Store for ReplicaStore<E> {
     }
 
     fn readers(&self) -> Readers {
-        readers_of(&self.engine, Peers::Unknown)
+        Readers::of(&self.engine, Peers::Unknown)
     }
 
     fn require(&self, need: Need<'_>) -> Result<()> {

@@ -4,10 +4,10 @@
 //! **Checked by** `copies_with_damage_in_different_keys_repair_each_other` and
 //! `a_further_directory_fills_the_damage_of_the_survivor`.
 
-use crate::base::Result;
-use crate::lsm::Value;
-use crate::store::{Store, Walk};
-use aidb_store::internal::FixedStore;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::store::fixed::FixedStore;
+use aidb_engine::store::{Store, Walk};
 use std::sync::Arc;
 
 /// A read-only store over one or more identical replicas.

@@ -15,13 +15,13 @@ use super::metadata::stored;
 use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};
 use super::spliced::SplicedStore;
-use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
-use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
-use crate::store::Store;
-use aidb_engine::internal::SharedSort;
-use aidb_engine::internal::{exists, is_absent};
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::file_check::{exists, is_absent};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::lsm::{Durability, Engine, Options};
+use aidb_engine::store::Store;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ impl<E: Env> Stopped<E> {
         let mut groups = Vec::new();
         let mut cluster = None;
         let mut lacks_past = false;
-        let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0);
+        let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0, super::reject_feature_keys);
 
         for (index, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
             let applied = store.marked(group.generation())?.index;
@@ -104,11 +104,21 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Returns a group's most up-to-date replica and its last index, ignoring nodes that never finished catching up.
-    #[cfg(feature = "replicated")]
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_same_cluster(nodes)?;
         let complete: Vec<&Stopped<E>> = nodes.iter().filter(|node| !node.lacks_past).collect();
         Ok(Stopped::latest_replica(&complete, group).map(|(store, last)| (store, last.index)))
+    }
+
+    /// Returns the most up-to-date replica on `nodes` of each data group, followed by that of the metadata group.
+    ///
+    /// # Errors
+    /// The nodes belong to different clusters.
+    pub fn latest(nodes: &[Stopped<E>]) -> Result<Vec<Option<(Arc<dyn Store>, EntryId)>>> {
+        Stopped::check_same_cluster(nodes)?;
+        let all = Vec::from_iter(nodes);
+        let data_groups = nodes.first().map_or(0, |node| node.data_groups);
+        Ok((0..=data_groups).map(|group| Stopped::latest_replica(&all, group)).collect())
     }
 
     /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.

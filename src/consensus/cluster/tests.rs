@@ -3,17 +3,17 @@
 use super::cut::{CutId, MARK_TIME};
 use super::replica::ReplicaStore;
 use super::{Bootstrap, Node, format};
-use crate::base::{Error, ErrorKind};
-use crate::command::db::{Context, Databases, Executed, Plan};
-use crate::command::registry::Registry;
-use crate::command::{COMMANDS, CommandFn};
-use crate::env::{Env, EnvJoin, Net, NodeId, StdEnv, plant};
-use crate::lsm::{Engine, Options, WriteBatch};
 use crate::raft::{Confirmation, Entry, EntryId, Generation, LeaderTerm, NodeConfig, StateMachine};
-use crate::store::Store;
 use ::bytes::Bytes;
-use aidb_command::resp::{Encoder, Protocol};
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
+use aidb_engine::base::{Error, ErrorKind};
+use aidb_engine::env::{Env, EnvJoin, Net, NodeId, StdEnv, plant};
+use aidb_engine::lsm::{Engine, Options, WriteBatch};
+use aidb_engine::store::Store;
+use aidb_redis::command::db::{Context, Databases, Executed, Plan};
+use aidb_redis::command::registry::Registry;
+use aidb_redis::command::{COMMANDS, CommandFn, need_of_key};
+use aidb_redis::resp::{Encoder, Protocol};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
@@ -53,9 +53,15 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
+fn reloads(databases: &[Arc<Databases<StdEnv>>]) -> Vec<super::node::Reload> {
+    let reload =
+        |databases: Arc<Databases<StdEnv>>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
+    databases.iter().cloned().map(reload).collect()
+}
+
 fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
     let engine = Engine::open_in(StdEnv, dir, Options::default()).unwrap();
-    ReplicaStore::all(&engine, 1, 0, 3).remove(0)
+    ReplicaStore::all(&engine, 1, 0, 3, need_of_key).remove(0)
 }
 
 fn collect_scan(
@@ -246,11 +252,12 @@ fn member(number: u64) -> NodeConfig {
 }
 
 fn serve(dir: &Path, number: u64, net: &InProcessNet) -> TestNode {
-    let node = Node::open(StdEnv, dir, Options::default(), 3, member(number), Arc::new(net.clone())).unwrap();
+    let node =
+        Node::open(StdEnv, dir, Options::default(), 3, member(number), Arc::new(net.clone()), need_of_key).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
     let node = Arc::new(node);
-    node.start(databases.clone(), || ()).unwrap();
+    node.start(reloads(&databases), Arc::new(|| ())).unwrap();
     (node, databases[1].clone())
 }
 
@@ -465,7 +472,15 @@ fn replies_are_held_until_all_groups_are_marked() {
 fn rejects_another_nodes_directory() {
     let dir = tempfile::tempdir().unwrap();
     let open = |number| {
-        Node::open(StdEnv, dir.path(), Options::default(), 3, member(number), Arc::new(InProcessNet::default()))
+        Node::open(
+            StdEnv,
+            dir.path(),
+            Options::default(),
+            3,
+            member(number),
+            Arc::new(InProcessNet::default()),
+            need_of_key,
+        )
     };
     drop(open(1).unwrap());
     assert!(open(2).unwrap_err().to_string().contains("the data of node 1"));
@@ -476,7 +491,7 @@ fn rejects_another_nodes_directory() {
 fn a_large_entry_is_charged_until_it_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
-    let pool = Arc::new(crate::base::memory_pool::MemoryPool::default());
+    let pool = Arc::new(aidb_engine::base::memory_pool::MemoryPool::default());
     store.charge_entries_to(pool.reservation(), Arc::new(|| ()));
     let mut data = format::begin_entry();
     format::put_write(&mut data, format::Write::Put(b"key", &vec![0; 1 << 20]));

@@ -11,13 +11,13 @@ use super::format::{self, Applied};
 use super::generations::buffered;
 use super::lossy_marker::is_lossy;
 use super::node::{LOG_DIR, Node};
-use crate::base::{Error, Result};
 use crate::cluster::knobs;
-use crate::env::Env;
-use crate::lsm::set_aside::SetAside;
-use crate::lsm::{Durability, Engine, Options, WriteBatch};
-use crate::planted;
 use crate::raft::{BASE, Generation, GroupId, StoppedLog};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::lsm::{Durability, Engine, Options, WriteBatch};
+use aidb_engine::planted;
 use std::path::Path;
 
 /// Whether [lossy](super::lossy_marker) tables may be restored.

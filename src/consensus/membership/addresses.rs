@@ -114,7 +114,7 @@ impl<P: Platform> Membership<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::NodeId;
+    use aidb_engine::env::NodeId;
 
     #[test]
     fn joined_node_keeps_its_listed_address() {

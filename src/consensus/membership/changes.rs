@@ -28,15 +28,15 @@ use super::bus::link::VERSION_WITH_GOSSIP;
 use super::bus::passwords::UNPROVEN;
 use super::bus::request::Requester;
 use super::join::read_application;
-use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::cluster::metadata::{Candidate, ClusterMetadata, NodeState, stored};
-use crate::env::NodeId;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::{GroupId, LeaderTerm};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Instant, run_blocking, sleep};
+use aidb_engine::base::coding::{get_u64, put_u64};
+use aidb_engine::env::NodeId;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 
 /// How long a request waits for a leader to be elected.
 const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -131,7 +131,7 @@ impl<P: Platform> Membership<P> {
         if after != before {
             stored::put_changes(Some(&before), &after, &mut writes);
             store.write_under(lead, &mut writes).map_err(|error| match error.kind() {
-                crate::ErrorKind::NotLeader => Unchanged::NotLeader,
+                aidb_engine::ErrorKind::NotLeader => Unchanged::NotLeader,
                 _ => Unchanged::Refused(error.to_string()),
             })?;
             if !self.is_confirmed(group, lead).await {

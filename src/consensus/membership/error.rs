@@ -40,7 +40,7 @@ macro_rules! from_displayed {
     )*};
 }
 
-from_displayed!(&str, String, io::Error, crate::base::Error, Abandoned);
+from_displayed!(&str, String, io::Error, aidb_engine::base::Error, Abandoned);
 
 /// Needed by the public functions that have always returned `String` errors.
 impl From<Failure> for String {

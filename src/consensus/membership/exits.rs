@@ -1,6 +1,6 @@
 //! Message templates for fatal errors that require a specific operator action.
 
-use crate::base::template::Template;
+use aidb_engine::base::template::Template;
 
 /// The node was removed. Arguments: the date and the name of the directory setting.
 pub const LET_GO: Template =

@@ -20,13 +20,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Membership;
-use crate::base::health::{HealthState, NodeHealth, stall};
 use crate::cluster::bus::gossip::format::Vitals;
-use crate::env::{Mono, NodeId};
-use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
+use aidb_engine::base::health::{HealthState, NodeHealth, stall};
+use aidb_engine::env::{Mono, NodeId};
+use aidb_engine::planted;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Replication lag thresholds: a node is far behind above the first, and has caught up again below the second.

@@ -45,11 +45,12 @@ use super::{Failure, Membership, NodeSettings, Program};
 use crate::cluster::bus::format::{Greeting, Hello, Purpose};
 use crate::cluster::bus::gossip::format::Credentials;
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::env::NodeId;
+use crate::failure;
 use crate::runtime::tasks::{Instant, Latch, run_blocking, sleep, timeout, unblock};
 use crate::runtime::{Network, Platform, Runtime};
-use crate::{failure, planted};
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
+use aidb_engine::env::NodeId;
+use aidb_engine::planted;
 
 /// How long to keep trying to join before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,7 +80,6 @@ pub fn read_application(program: Program, request: &[u8]) -> Option<(u64, Listed
 }
 
 /// Parses `text` as a `MEMBER` file or else as a join request, and re-encodes it. Used by the fuzz targets.
-#[doc(hidden)]
 pub fn rewrite_joining(text: &str) -> Option<String> {
     let application =
         || read_application(Program::Server, text.as_bytes()).map(|(token, node)| format!("{token:x} {node}"));
@@ -371,7 +371,7 @@ impl<P: Platform> Membership<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Env, StdEnv, write_file_atomic};
+    use aidb_engine::env::{Env, StdEnv, write_file_atomic};
 
     #[test]
     fn member_file_round_trips() {

@@ -29,7 +29,6 @@
 
 pub mod address;
 mod error;
-#[doc(hidden)]
 pub mod exits;
 pub mod node_dir;
 mod tls_signatures;
@@ -51,8 +50,6 @@ pub mod addresses;
 pub mod bus;
 #[cfg(target_os = "linux")]
 pub mod changes;
-#[cfg(all(feature = "databases", target_os = "linux"))]
-mod databases;
 #[cfg(target_os = "linux")]
 mod health;
 #[cfg(target_os = "linux")]

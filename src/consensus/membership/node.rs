@@ -24,20 +24,20 @@ use super::recovery;
 use super::repair::Repairs;
 use super::split_brain::{self, Rival, Rivals};
 use super::{Failure, NodeSettings, Service, join, rejoin};
-use crate::base::ErrorKind;
 use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::cluster::node::ServedState;
-use crate::env::{Mutex, NodeId};
-use crate::lsm::Options;
-use crate::lsm::set_aside::SetAside;
+use crate::cluster::node::Reload;
+use crate::failure;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
-use crate::{failure, planted};
-use aidb_engine::internal::{EngineExt, logging};
+use aidb_engine::base::{ErrorKind, logging};
+use aidb_engine::env::{Mutex, NodeId};
+use aidb_engine::lsm::Options;
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::planted;
 
 /// How long to wait for a write before treating its outcome as unknown.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,9 +131,10 @@ impl<P: Platform> Membership<P> {
     pub fn open(
         Place { members, cluster, has_joined }: Place,
         (dir, options, log_bytes): (NodeDir<P>, Options, u64),
+        need_of_key: crate::cluster::NeedOfKey,
         (listener, guard): (Sockets<P>, Guard<P>),
         stopping: Arc<Latch>,
-    ) -> crate::Result<Arc<Self>> {
+    ) -> aidb_engine::Result<Arc<Self>> {
         let dir = dir.hold()?;
         // A joining node receives each group's membership along with the group's data.
         let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
@@ -144,8 +145,17 @@ impl<P: Platform> Membership<P> {
         let workers = P::Runtime::threads() / knobs::THREADS_PER_WORKER.get(&P::current());
         knobs::THREADS_PER_WORKER.record(&P::current(), workers.min(groups) > 1);
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
-        let open =
-            || Node::open_with_later(dir.env().clone(), &dir.0, options.clone(), (groups, 1), member, links.clone());
+        let open = || {
+            Node::open_with_later(
+                dir.env().clone(),
+                &dir.0,
+                options.clone(),
+                (groups, 1),
+                member,
+                links.clone(),
+                need_of_key,
+            )
+        };
         let has_copies = links.members().len() > 1;
         let (node, repairs) = Repairs::open_node(&dir, &options, has_copies, &stopping, open)?;
         links.bound_versions(Versions { compatible_with: options.compatible_with, needs: node.engine().needs() });
@@ -180,15 +190,11 @@ impl<P: Platform> Membership<P> {
         }))
     }
 
-    /// Starts the node and its connections, with the `states` of the first groups.
+    /// Starts the node and its connections, with the `reloads` of the first groups.
     ///
     /// Generic only over the platform, so that the server reuses the copy that `Replicated` instantiates.
     #[inline(never)]
-    pub(crate) fn start_serving(
-        self: &Arc<Self>,
-        service: &Arc<dyn Service<P>>,
-        states: Vec<Arc<dyn ServedState<P>>>,
-    ) -> Result<(), Failure> {
+    pub fn start(self: &Arc<Self>, service: &Arc<dyn Service<P>>, reloads: Vec<Reload>) -> Result<(), Failure> {
         assert!(self.service.set(Arc::downgrade(service)).is_ok(), "a node starts once");
         let mut watch = HealthWatch::default();
         self.check_health(&mut watch);
@@ -205,7 +211,7 @@ impl<P: Platform> Membership<P> {
         let own = self.clone();
         let changed = move || own.lead_changed();
         self.node
-            .start_with(states, Arc::new(changed.clone()))
+            .start(reloads, Arc::new(changed.clone()))
             .map_err(|error| failure!("cannot start a thread: {error}"))?;
         let node = self.node.clone();
         let opened = Arc::downgrade(&self.node);
@@ -305,7 +311,8 @@ impl<P: Platform> Membership<P> {
     /// Transfers leadership of all groups to other nodes, which then serve this node's clients.
     pub async fn leave(&self) {
         // One slow command must not hold up all clients, if its own can learn the outcome from the next leader.
-        let can_resume = |node| self.links.last_version(node).is_none_or(|at| at >= crate::Release::V0_3_0.protocol());
+        let can_resume =
+            |node| self.links.last_version(node).is_none_or(|at| at >= aidb_engine::Release::V0_3_0.protocol());
         if self.groups == 1 && self.links.members().others().all(can_resume) {
             self.node.raft().limit_pin_waits();
         }
@@ -496,7 +503,7 @@ impl<P: Platform> Membership<P> {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn close(&self) -> crate::base::Result<()> {
+    pub fn close(&self) -> aidb_engine::base::Result<()> {
         self.node.close()
     }
 }

@@ -9,13 +9,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::Failure;
-use crate::base::Error;
-use crate::base::hash::hash64;
-use crate::env::{Disk, read_file, write_file_atomic};
 use crate::failure;
-use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::runtime::Platform;
-use aidb_engine::internal::exists;
+use aidb_engine::base::Error;
+use aidb_engine::base::hash::hash64;
+use aidb_engine::env::file_check::exists;
+use aidb_engine::env::{Disk, read_file, write_file_atomic};
+use aidb_engine::lsm::set_aside::DAMAGED_DIR;
 
 /// A state file in the directory. Each variant names the module that defines its format.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl<P: Platform> NodeDir<P> {
     }
 
     /// Returns a value that keeps referring to the present directory, wherever that is moved.
-    pub(crate) fn hold(&self) -> crate::Result<Self> {
+    pub(crate) fn hold(&self) -> aidb_engine::Result<Self> {
         let held = self.env().hold_dir(&self.env().disk().absolute(&self.0));
         Ok(NodeDir::in_env(held.map_err(|error| Error::io("open", &self.0, error))?, &self.0))
     }
@@ -181,7 +181,7 @@ impl<P: Platform> NodeDir<P> {
     }
 
     /// Deletes the node's files, except those in `kept`. The node must never have served.
-    pub fn clear(&self, kept: &[NodeFile]) -> crate::Result<()> {
+    pub fn clear(&self, kept: &[NodeFile]) -> aidb_engine::Result<()> {
         let env = self.env();
         let dir = &self.0;
         let disk = env.disk();

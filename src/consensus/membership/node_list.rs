@@ -10,12 +10,13 @@ use std::fmt::Write as _;
 use super::address::ListedNode;
 use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Program};
-use crate::base::hash::hash64;
 use crate::cluster::bus::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
-use crate::env::NodeId;
 use crate::runtime::Platform;
-use aidb_engine::internal::{SortedMap, logging};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::logging;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::NodeId;
 
 /// An entry in the node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,14 +131,13 @@ impl NodeList {
     }
 
     /// Returns the removal notice for `node`, if it was removed from the cluster.
-    pub(crate) fn farewell(&self, node: NodeId) -> Option<String> {
+    pub fn farewell(&self, node: NodeId) -> Option<String> {
         let day = format_date(*self.removed.get(&node)?);
         let dir = self.program.names().dir;
         Some(super::exits::LET_GO.fill(&[&day, &dir]))
     }
 
     /// Returns whether a node is known to have been removed.
-    #[doc(hidden)]
     pub fn has_left(&self, node: NodeId) -> bool {
         self.removed.contains_key(&node)
     }

@@ -31,21 +31,20 @@ use super::bus::link::{VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS};
 use super::bus::request::REQUEST_BYTES_MAX;
 use super::changes::Unchanged;
 use super::{Membership, recovery};
-use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::format::{LedGroup, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
-use crate::env::{Disk, Mono, Mutex, NodeId};
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{run_blocking, sleep, timeout};
-use crate::store::MemoryStore;
-use crate::store::Store;
-use aidb_engine::internal::{EngineExt, logging};
-use aidb_store::key_layout::function_keys;
+use aidb_engine::base::coding::{get_u64, put_u64};
+use aidb_engine::base::logging;
+use aidb_engine::env::{Disk, Mono, Mutex, NodeId};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
+use aidb_engine::store::key_layout::function_keys;
+use aidb_engine::store::{MemoryStore, Store};
 
 /// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";
@@ -233,7 +232,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Reloads the local metadata if it has changed, and applies it to the groups.
-    fn follow_metadata(&self) -> crate::Result<()> {
+    fn follow_metadata(&self) -> aidb_engine::Result<()> {
         if self.node.raft().lacks_data_of(GroupId::at(self.meta_group())) {
             // Force a reload, because the incoming snapshot may have the same applied index.
             self.reconciler.read_at.store(0, Ordering::Relaxed);
@@ -271,7 +270,7 @@ impl<P: Platform> Membership<P> {
         preferred.is_some_and(|status| status.zone == *zone) && self.own_state().zone != *zone
     }
 
-    fn read_metadata(&self) -> crate::Result<()> {
+    fn read_metadata(&self) -> aidb_engine::Result<()> {
         let data = self.node.store(self.meta_group()).applied_data();
         let applied = stored::read(&*data)?;
         let before = self.metadata();
@@ -295,14 +294,14 @@ impl<P: Platform> Membership<P> {
 
     /// Adopts the nodes, settings, users and libraries of `metadata`, which is stored in `data`, unless a later
     /// revision is in effect. Blocks on disk I/O.
-    fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
+    fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> aidb_engine::Result<()> {
         let _guard = self.reconciler.adopting.lock();
         let before = self.known_metadata();
         if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
             return Ok(());
         }
 
-        self.node.engine().set_has_older_peers(metadata.version < crate::Release::V0_2_0.protocol());
+        self.node.engine().set_has_older_peers(metadata.version < aidb_engine::Release::V0_2_0.protocol());
         self.service().map_or(Ok(()), |service| service.adopt(before.as_deref(), metadata, data))?;
         if before.is_none_or(|before| before.nodes != metadata.nodes) {
             self.links.set_cluster(metadata.cluster);
@@ -342,12 +341,12 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    fn adopt_copy(&self, copy: &[u8]) -> crate::Result<()> {
+    fn adopt_copy(&self, copy: &[u8]) -> aidb_engine::Result<()> {
         let data = MemoryStore::<P>::new();
         let mut batch = WriteBatch::new();
         for write in writes(copy) {
             let Some(Write::Put(key, value)) = write else {
-                return Err(crate::Error::invalid_argument("it is malformed"));
+                return Err(aidb_engine::Error::invalid_argument("it is malformed"));
             };
             batch.put(key, value);
         }

@@ -20,7 +20,7 @@
 //! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
 
 use crate::membership::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -35,18 +35,18 @@ use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
-use crate::env::{Disk, read_file, write_file_atomic};
 use crate::failure;
-use crate::lsm::set_aside::SetAside;
-use crate::lsm::{Options, WriteBatch};
-use crate::planted;
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
-use crate::store::Store;
-use aidb_engine::internal::logging;
-use aidb_engine::internal::{exists, is_absent};
-use aidb_store::key_layout::{RECEIPT_KEYS, slots_of};
+use aidb_engine::base::logging;
+use aidb_engine::env::file_check::{exists, is_absent};
+use aidb_engine::env::{Disk, read_file, write_file_atomic};
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::lsm::{Options, WriteBatch};
+use aidb_engine::planted;
+use aidb_engine::store::Store;
+use aidb_engine::store::key_layout::{RECEIPT_KEYS, slots_of};
 
 pub(super) const RECOVERED: &str = "RECOVERED";
 /// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
@@ -72,7 +72,7 @@ type LatestCopy = (Arc<dyn Store>, u64);
 
 /// Adapts a group's recovered data, given its last index and whether a repair has dropped entries from it.
 /// May return the index at which the new log has to start.
-type Reseed<'a> = &'a dyn Fn(&dyn Store, u64, bool) -> crate::Result<Option<u64>>;
+pub type Reseed<'a> = &'a dyn Fn(&dyn Store, u64, bool) -> aidb_engine::Result<Option<u64>>;
 
 fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     let mut name = dir.0.as_os_str().to_owned();
@@ -80,7 +80,7 @@ fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     NodeDir::in_env(dir.env().clone(), name)
 }
 
-fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> crate::Result<bool> {
+fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> aidb_engine::Result<bool> {
     exists(dir.env(), &dir.0.join(RECOVERED))
 }
 
@@ -126,12 +126,12 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
 }
 
 /// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
-pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> crate::Result<Vec<u64>> {
+pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> aidb_engine::Result<Vec<u64>> {
     let path = dir.0.join(RECOVERED);
     match read_file(dir.env().disk(), &path) {
         Ok(bytes) => Ok(parse_cluster_ids(&String::from_utf8_lossy(&bytes))),
         Err(error) if is_absent(&error) => Ok(Vec::new()),
-        Err(error) => Err(crate::Error::io("read", &path, error)),
+        Err(error) => Err(aidb_engine::Error::io("read", &path, error)),
     }
 }
 
@@ -175,7 +175,7 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
 impl<P: Platform> Recovery<'_, P> {
     /// Re-creates the cluster, unless this node has already recovered, and lets the application `reseed` each group.
     #[inline(never)]
-    pub(crate) fn run_with(self, reseed: Reseed<'_>) -> Result<(), Failure> {
+    pub fn run(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir)? {
             logging::warn!(
@@ -369,7 +369,7 @@ impl<P: Platform> Recovery<'_, P> {
     }
 
     /// Adds the lossless remedy to a corruption error from a replica.
-    fn with_remedy(&self, error: crate::Error) -> Failure {
+    fn with_remedy(&self, error: aidb_engine::Error) -> Failure {
         if error.damaged_file().is_none() {
             return error.into();
         }
@@ -379,7 +379,7 @@ impl<P: Platform> Recovery<'_, P> {
 }
 
 /// Copies every key for which `is_excluded` returns false.
-fn copy(from: &dyn Store, to: &dyn Store, is_excluded: impl Fn(&[u8]) -> bool) -> crate::Result<()> {
+fn copy(from: &dyn Store, to: &dyn Store, is_excluded: impl Fn(&[u8]) -> bool) -> aidb_engine::Result<()> {
     let mut batch = WriteBatch::new();
     let mut walk = from.walk(b"", KEYS_END, false)?;
     while let Some(key) = walk.key() {

@@ -22,15 +22,14 @@ use super::node_dir::{CHECKED, NodeDir, NodeFile, checked_text};
 use super::node_list::Admission;
 use super::recovery::RECOVERED;
 use super::{Failure, Membership, NodeSettings};
-use crate::base::Error;
 use crate::cluster::node::LOG_DIR;
-use crate::env::Disk;
 use crate::failure;
-use crate::lsm::second_look::open_patiently;
-use crate::lsm::set_aside::SetAside;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking};
-use aidb_engine::internal::{ErrorExt, logging};
+use aidb_engine::base::{Error, logging};
+use aidb_engine::env::Disk;
+use aidb_engine::lsm::second_look::open_patiently;
+use aidb_engine::lsm::set_aside::SetAside;
 
 const PERMANENT_PREFIX: &str = "for good: ";
 

@@ -23,20 +23,19 @@ use std::time::Duration;
 
 use super::node_dir::{NodeDir, NodeFile};
 use super::{Membership, rejoin};
-use crate::base::health::{HealthState, RepairHistory, RepairStatus};
-use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::repair::DamageSurvey;
 use crate::cluster::unquarantine::{Losses, restore_quarantined};
 use crate::cluster::{Node, lossy_marker};
-use crate::env::{Disk, Mono, Mutex, NodeId};
-use crate::lsm::Options;
-use crate::lsm::second_look::open_patiently;
-use crate::lsm::set_aside::SetAside;
-use crate::planted;
 use crate::raft::{Generation, GroupId, RepairOrder};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
-use aidb_engine::internal::{ErrorExt, LogExt, logging};
+use aidb_engine::base::health::{HealthState, RepairHistory, RepairStatus};
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Disk, Mono, Mutex, NodeId};
+use aidb_engine::lsm::Options;
+use aidb_engine::lsm::second_look::open_patiently;
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::planted;
 
 /// Delay between steps of a repair.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);

@@ -12,10 +12,10 @@ use super::changes::Unchanged;
 use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::env::NodeId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
-use crate::store::Store;
+use aidb_engine::env::NodeId;
+use aidb_engine::store::Store;
 
 /// A future that resolves to a request's result.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -51,7 +51,7 @@ pub trait Service<P: Platform>: Send + Sync {
         _before: Option<&ClusterMetadata>,
         _metadata: &ClusterMetadata,
         _data: &dyn Store,
-    ) -> crate::Result<()> {
+    ) -> aidb_engine::Result<()> {
         Ok(())
     }
 

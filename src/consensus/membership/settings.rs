@@ -1,6 +1,6 @@
 //! [`NodeSettings`]: a node's own address and the peers to contact, as configured in its [`Program`].
 
-use crate::Release;
+use aidb_engine::Release;
 use std::net::IpAddr;
 
 use super::Failure;

@@ -31,10 +31,10 @@ use super::address::ListedNode;
 use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Membership, Program};
 use crate::cluster::bus::format::Hello;
-use crate::env::{Mutex, NodeId};
 use crate::failure;
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
+use aidb_engine::env::{Mutex, NodeId};
 
 /// The rival nodes seen since startup.
 #[derive(Default)]

@@ -7,9 +7,9 @@
 use super::log::{BASE, LogConfig, NodeLog};
 use super::node::NodeConfig;
 use super::types::{EntryId, ReplicaId};
-use crate::base::Result;
-use crate::env::Env;
-use crate::log::KeyRing;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::log::KeyRing;
 use std::path::Path;
 
 /// Picks a random base entry to represent a new cluster's seed data.

@@ -6,9 +6,9 @@
 use super::members::{MemberChange, Members, NewRole, is_change};
 use super::types::{Entry, EntryId, ReplicaId};
 use super::wire::format::{Message, MessageKind};
-use crate::env::NodeId;
 use ::bytes::Bytes;
 use ::raft::eraftpb::{self as proto, ConfChangeTransition, ConfChangeType, EntryType, MessageType};
+use aidb_engine::env::NodeId;
 use std::collections::BTreeSet;
 
 /// Builds the raft-rs metadata for a snapshot taken at entry `id`.

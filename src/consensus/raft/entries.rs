@@ -11,11 +11,11 @@
 
 use super::members::is_change;
 use super::types::{Entry, EntryId};
-use crate::log::Lsn;
-use crate::log::format::FRAME_BYTES;
 use crate::raft::knobs;
 use ::bytes::Bytes;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::log::Lsn;
+use aidb_engine::log::format::FRAME_BYTES;
 use std::collections::VecDeque;
 
 /// Cache limit until the state machine sets one, needed because opening reads the whole log.

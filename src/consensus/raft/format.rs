@@ -53,8 +53,8 @@
 
 use super::members::{MemberChange, is_change};
 use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
-use crate::base::coding::{Decoder, put_u32, put_u64};
 use ::bytes::Bytes;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 use std::ops::Range;
 
 /// Size of a record header.

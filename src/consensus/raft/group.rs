@@ -22,8 +22,7 @@ mod truncation;
 
 use self::confirmations::{ConfirmationQueue, PendingConfirmations, answer_all};
 use self::repair::RepairFlags;
-#[cfg(feature = "replicated")]
-pub(crate) use self::repair::RepairOrder;
+pub use self::repair::RepairOrder;
 use self::splice::Splice;
 use self::transfer::{LeaderTransfer, TransferDelay};
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
@@ -33,14 +32,14 @@ use super::pin::Pins;
 use super::snapshot::Snapshots;
 use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, Mutex, Net, NodeId};
-use crate::log::Lsn;
-use crate::log::notifier::Notifier;
-use crate::planted;
 use crate::raft::knobs;
-use aidb_engine::internal::CurrentEnv;
-use aidb_engine::internal::{ErrorExt, SortedMap, logging};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Env, Mutex, Net, NodeId};
+use aidb_engine::log::Lsn;
+use aidb_engine::log::notifier::Notifier;
+use aidb_engine::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! The thresholds of Raft that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of Raft that the simulator lowers; see `aidb_engine::env::knob::Knob`.
 
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::members::Members;
 use super::types::{Entry, EntryId, Generation};
-use crate::base::{Error, Result};
 use ::bytes::Bytes;
+use aidb_engine::base::{Error, Result};
 use std::sync::Arc;
 
 /// A term in which this node is the leader. Each term has at most one leader.
@@ -109,11 +109,9 @@ pub trait StateMachine: Send + Sync + 'static {
     fn staged(&self, lead: LeaderTerm) -> Option<Vec<u8>>;
 
     /// Reports that this node has become leader and that its next entry will have `next_index`.
-    #[doc(hidden)]
     fn lead_begins(&self, _next_index: u64) {}
 
     /// Claims the next index for a Raft-internal entry. Returns false while staged writes rely on getting that index.
-    #[doc(hidden)]
     fn yield_index(&self) -> bool {
         true
     }
@@ -123,20 +121,17 @@ pub trait StateMachine: Send + Sync + 'static {
     fn has_room(&self, _: Result<()>) {}
 
     /// Returns whether the disk is nearly full. The log then keeps no entries for lagging nodes.
-    #[doc(hidden)]
     fn is_nearly_full(&self) -> bool {
         false
     }
 
     /// Reports the memory used by this group's log, and returns how many bytes of entries it may cache.
-    #[doc(hidden)]
     fn share_memory(&self, _held_bytes: usize) -> usize {
         usize::MAX
     }
 
     /// Returns whether the state machine is in a write stall, where further entries only accumulate in memory. A
     /// stalled follower defers them and notifies its leader.
-    #[doc(hidden)]
     fn is_stalled(&self) -> bool {
         false
     }

@@ -14,8 +14,8 @@
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 4.3.
 
 use super::types::{Entry, ReplicaId};
-use crate::base::coding::{Decoder, put_u64};
 use ::bytes::Bytes;
+use aidb_engine::base::coding::{Decoder, put_u64};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A voter. During joint consensus, an incoming voter.
@@ -289,7 +289,6 @@ pub(super) fn is_change(data: &[u8]) -> bool {
 }
 
 /// A membership event on a replica. The simulator's checkers receive it as a (group, event) pair.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum MemberEvent {
     /// The replica applied this membership.
@@ -310,7 +309,7 @@ mod tests {
 
     #[test]
     fn voter_is_replaced_through_joint_consensus() {
-        let successor = ReplicaId::new(crate::env::NodeId(3), 1);
+        let successor = ReplicaId::new(aidb_engine::env::NodeId(3), 1);
         let target = TargetMembership::from(vec![ReplicaId(1), ReplicaId(2), successor]);
         let initial = Members::initial(3);
         assert_eq!(target.missing(&initial), Some(successor));

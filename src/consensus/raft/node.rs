@@ -25,9 +25,7 @@
 //! **Limits:** at most 64 MiB of messages are queued for a round. The excess is dropped, and Raft retransmits it.
 
 mod background;
-#[cfg(feature = "replicated")]
 mod embedded;
-#[cfg(feature = "replicated")]
 mod health;
 mod inbox;
 mod large_entries;
@@ -46,11 +44,11 @@ use super::pin::LeadPin;
 use super::snapshot::Snapshots;
 use super::types::{GroupId, ReplicaId};
 use super::wire::format::{Message, decode_messages};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, EnvCondvar, Net, NodeId};
-use crate::log::KeyRing;
-use crate::log::notifier::Notifier;
-use aidb_engine::internal::{logging, report_panic};
+use aidb_engine::base::panics::report_panic;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Env, EnvCondvar, Net, NodeId};
+use aidb_engine::log::KeyRing;
+use aidb_engine::log::notifier::Notifier;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -86,7 +84,7 @@ impl NodeConfig {
 /// # Example
 /// A counter replicated across three in-process nodes:
 /// ```
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// use aidb::env::{Net, NodeId, StdEnv};
 /// use aidb::raft::{Confirmation, Entry, EntryId, Generation, GroupId, LeaderTerm};
 /// use aidb::raft::{Node, NodeConfig, SnapshotReader, StateMachine};
@@ -325,7 +323,6 @@ impl<E: Env> Node<E> {
 
     /// Returns whether the group's replica cannot vote yet because its log is new. Once false, this stays false across
     /// crashes.
-    #[doc(hidden)]
     pub fn is_recovering(&self, group: GroupId) -> bool {
         self.group(group).is_new.load(Ordering::Acquire)
     }
@@ -357,14 +354,12 @@ impl<E: Env> Node<E> {
 
     /// Pins the leadership of `group`. Afterwards, check that this node is the [leader](Self::lead) and is not
     /// [transferring](Self::is_transferring) leadership.
-    #[doc(hidden)]
     pub fn pin(&self, group: GroupId) -> LeadPin {
         self.group(group).pins.pin()
     }
 
     /// Reports that another node's process has exited, so that the groups it led hold an election immediately. A false
     /// report cannot depose a leader that still reaches a majority.
-    #[doc(hidden)]
     pub fn node_ended(&self, node: NodeId) {
         for worker in &self.workers {
             let mut inbox = worker.inbox.lock();
@@ -594,7 +589,6 @@ impl<E: Env> Node<E> {
     }
 
     /// Lets leadership transfers proceed despite pins that are held for most of a second.
-    #[cfg(feature = "replicated")]
     pub(crate) fn limit_pin_waits(&self) {
         for group in &self.groups {
             group.pins.limit_wait();

@@ -4,10 +4,10 @@
 
 use super::types::GroupId;
 use super::wire::format::{Message, MessageKind, put_message};
-use crate::env::{Net, NodeId};
 use crate::raft::knobs;
-use aidb_engine::internal::CurrentEnv;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Net, NodeId};
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,

@@ -9,7 +9,7 @@
 //! switch threads between bare atomics. `a_transfer_waits_for_pinned_work` covers one order.
 
 use crate::raft::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -26,7 +26,6 @@ impl Pins {
         LeadPin(self.count.clone())
     }
 
-    #[cfg(feature = "replicated")]
     pub(super) fn limit_wait(&self) {
         self.is_wait_limited.store(true, Ordering::Relaxed);
     }

@@ -14,9 +14,9 @@
 use super::group::GroupDriver;
 use super::members::{MemberChange, TargetMembership};
 use super::types::ReplicaId;
-use crate::env::Env;
-use crate::planted;
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::sync::atomic::Ordering;
 
 impl<E: Env> GroupDriver<E> {

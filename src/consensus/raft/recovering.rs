@@ -27,11 +27,11 @@
 use super::log::BASE;
 use super::types::ReplicaId;
 use super::wire::format::{Message, MessageKind};
-use crate::base::coding::put_u64;
-use crate::base::{Error, Result};
-use crate::env::NodeId;
 use ::bytes::Bytes;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::coding::put_u64;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::NodeId;
 
 /// Collects the peers' terms to determine when a replica with an empty log may safely participate.
 #[derive(Debug)]

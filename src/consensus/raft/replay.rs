@@ -8,10 +8,10 @@ use super::entries::EntryIndex;
 use super::format::{self, Record, State};
 use super::log::LogConfig;
 use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
-use crate::base::{Error, Result};
-use crate::env::{Env, NodeId};
-use crate::log::Lsn;
-use crate::planted;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::log::Lsn;
+use aidb_engine::planted;
 use std::path::Path;
 
 /// Replay state for all groups on a node.

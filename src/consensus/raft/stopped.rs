@@ -4,10 +4,10 @@ use super::format::{self, Record};
 use super::log::{BASE, GroupLog, LogConfig, NodeLog};
 use super::members::without_change;
 use super::types::{Entry, EntryId, Generation, ReplicaId};
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::log::format::FrameKind;
-use crate::log::{KeyRing, Log, LogOptions};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::log::format::FrameKind;
+use aidb_engine::log::{KeyRing, Log, LogOptions};
 use std::path::Path;
 
 /// A stopped node's Raft log.

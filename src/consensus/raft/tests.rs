@@ -11,12 +11,11 @@ use super::members::Members;
 use super::node::{Node, NodeConfig};
 use super::types::{Entry, EntryId, Generation, GroupId};
 use super::wire::format::{Message, MessageKind, put_message};
-use crate::base::hash::scatter;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Net, NodeId};
-use crate::log::test_env::TestEnv;
 use ::bytes::Bytes;
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::hash::scatter;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Net, NodeId};
+use aidb_engine::log::test_env::TestEnv;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -67,7 +66,7 @@ impl History {
 
 /// Decodes the numbers in an entry. Each is padded to `NUMBER_BYTES`.
 fn numbers(data: &[u8]) -> impl Iterator<Item = u64> + '_ {
-    data.chunks(NUMBER_BYTES).map(|bytes| crate::base::coding::get_u64(bytes, 0).unwrap())
+    data.chunks(NUMBER_BYTES).map(|bytes| aidb_engine::base::coding::get_u64(bytes, 0).unwrap())
 }
 
 /// One generation of the data.
@@ -144,7 +143,8 @@ impl StateMachine for Numbers {
     }
 
     fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
-        let read: Vec<u64> = part.chunks(8).map(|bytes| crate::base::coding::get_u64(bytes, 0).unwrap()).collect();
+        let read: Vec<u64> =
+            part.chunks(8).map(|bytes| aidb_engine::base::coding::get_u64(bytes, 0).unwrap()).collect();
         let mut disk = self.disk.lock();
         let copied = disk.entry(generation).or_default();
         copied.last = EntryId { index: read[0], term: read[1] };
@@ -222,7 +222,7 @@ impl StateMachine for Numbers {
 
 impl SnapshotReader for GenerationData {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
-        let from = crate::base::coding::get_u64(from, 0).unwrap_or(0);
+        let from = aidb_engine::base::coding::get_u64(from, 0).unwrap_or(0);
         let part = [self.last.index, self.last.term].into_iter().chain(self.numbers.range(from..).copied().take(8));
         Ok(part.flat_map(u64::to_le_bytes).collect())
     }
@@ -580,7 +580,6 @@ fn leadership_returns_to_preferred_leader() {
 }
 
 #[test]
-#[cfg(feature = "replicated")]
 fn a_kept_leadership_returns_only_once_it_is_released() {
     let mut cluster = Cluster::new(3, None);
     cluster.run_until([Some(1), Some(2)]);
@@ -863,7 +862,7 @@ fn planted_bugs_are_found() {
     };
     let is_elsewhere = |bug: &&str| is_simulated(bug) || UNIT_TESTED_BUGS.contains(bug) || changes::BUGS.contains(bug);
     let bugs = super::PLANTED_BUGS.iter().map(|(bug, _)| *bug).filter(|bug| !is_elsewhere(bug));
-    let sampled = bugs.step_by(aidb_engine::internal::test_scale::scaled(3, 1) as usize);
+    let sampled = bugs.step_by(aidb_engine::base::test_scale::scaled(3, 1) as usize);
     let missed: Vec<_> = sampled.chain(changes::BUGS).filter(|bug| find(bug).is_none()).collect();
     std::panic::set_hook(Box::new(move |info| default_hook(info)));
     assert!(missed.is_empty(), "{missed:?}");

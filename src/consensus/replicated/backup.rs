@@ -4,7 +4,7 @@
 //! final name is always complete.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +22,18 @@ use super::typed::catalog::check_compatibility;
 use super::typed::format::{MAP_KEYS, MARKER, RECORD_KEYS, map_of_record, record_key, row_prefix};
 use super::typed::reserved::{check_untyped, has_maps};
 use super::{Revision, Scan, View};
-use crate::Release;
-use crate::base::{Error, Result};
-use crate::cluster::TYPED_MAPS_KEY;
-use crate::cluster::{Bootstrap, Stopped};
-use crate::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
-use crate::lsm::{Durability, Engine, Entry, Options, ReadOnly, WriteBatch};
+use crate::cluster::{Bootstrap, Stopped, TYPED_MAPS_KEY};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
-use crate::store::{MemoryStore, Store};
-use aidb_engine::internal::{Bounds, ExternalRecord, ReadOnlyExt, record_rollback};
+use aidb_engine::Release;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::lsm::identity::record_rollback;
+use aidb_engine::lsm::{Durability, Engine, Entry, Options, ReadOnly, WriteBatch};
+use aidb_engine::store::{MemoryStore, Store};
+use aidb_engine::typed::external::ExternalRecord;
 
 /// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
@@ -300,7 +301,6 @@ fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
 
 /// Loads the map into memory from the stopped nodes in `dir` on `machines`, reading it the same way as [`rescue`]. Used
 /// by the simulator.
-#[doc(hidden)]
 pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
     let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
     read_stopped(nodes, options, |View { store, revision, maps }| {

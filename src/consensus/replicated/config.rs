@@ -1,7 +1,7 @@
 //! [`Cluster`]: the configuration for one node of a replicated map.
 
-use crate::Release;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::Release;
+use aidb_engine::base::sorted_map::SortedMap;
 use std::any::Any;
 use std::fmt;
 use std::net::IpAddr;
@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Data, View};
-use crate::base::Result;
-use crate::env::NodeId;
 use crate::failure;
 use crate::membership::address::ListedNode;
 use crate::membership::addresses::NodeAddresses;
 use crate::membership::node_list::NodeList;
 use crate::membership::{Failure, NodeSettings, Program};
+use aidb_engine::base::Result;
+use aidb_engine::env::NodeId;
 
 pub(crate) type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;
@@ -49,7 +49,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// not relay calls. `aikv` nodes cannot join the cluster.
 ///
 /// ```
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// use aidb::replicated::Cluster;
 /// use std::time::Duration;
 ///
@@ -219,7 +219,7 @@ impl Cluster {
     /// other writes continue. The function keeps its thread until it returns, and a node rejects a command that already
     /// has three stuck calls.
     ///
-    /// The caller of a timed-out command gets [`Unknown`](crate::ErrorKind::Unknown), unless its own timeout is longer.
+    /// The caller of a timed-out command gets [`Unknown`](aidb_engine::ErrorKind::Unknown), unless its own timeout is longer.
     pub fn command_timeout(self, time: Duration) -> Cluster {
         Cluster { command_timeout: Some(time), ..self }
     }
@@ -232,7 +232,7 @@ impl Cluster {
     /// MiB.
     ///
     /// Calls that the application still holds may exceed the limit while the cluster makes progress, so that bulk loads
-    /// succeed. New [`async` calls](super::AsyncReplicated) fail with [`WouldBlock`](crate::ErrorKind::WouldBlock):
+    /// succeed. New [`async` calls](super::AsyncReplicated) fail with [`WouldBlock`](aidb_engine::ErrorKind::WouldBlock):
     ///
     /// - above the limit, if there has been no leader for three seconds, or no call has ended for a quarter of a second
     ///   (for half the [`timeout`](Self::timeout) if this method was not called);

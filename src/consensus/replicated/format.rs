@@ -79,11 +79,10 @@
 //! Example: attempt 1 with a get of `a` is `0100000000000000 0000000000000000 0000000000000000 05 02 6b61`.
 
 use super::Revision;
-use crate::base::coding::{Decoder, get_u64, put_slice, put_u32, put_u64, put_varint};
-use crate::base::hash::hash64;
-use crate::base::release::{Need, Release};
-use crate::base::{Error, ErrorKind};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::coding::{Decoder, get_u64, put_slice, put_u32, put_u64, put_varint};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::release::{Need, Release};
+use aidb_engine::base::{Error, ErrorKind};
 
 /// Maximum number of calls per attempt, and of replies retained per session.
 pub const CALLS_MAX: usize = 256;

@@ -1,34 +1,4 @@
-//! A durable key-value map replicated across several processes. No acknowledged write is lost if a minority of them
-//! fails.
-//!
-//! Each process opens a [`Replicated`] on its own directory and can use it from any thread. The nodes replicate with
-//! Raft and forward calls to the leader. This module requires Linux and the `replicated-map` feature. See
-//! `docs/library/replicated.md` for operations and limits.
-//!
-//! ```no_run
-//! # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
-//! use aidb::replicated::{Cluster, Replicated};
-//!
-//! let me = std::env::args().nth(1).expect("own address");
-//! let cluster = Cluster::new(&me, ["a:7000", "b:7000", "c:7000"]).secret_file("secret");
-//! let db = Replicated::open("data", cluster, aidb::Options::default())?;
-//!
-//! db.put("apple", "red")?; // durable on a quorum when it returns
-//! assert_eq!(db.get("apple")?.unwrap(), b"red"); // sees every acknowledged write
-//! let is_owner = db.compare_and_set("owner", None, Some(me.as_bytes()))?;
-//! db.close()?;
-//! # Ok::<(), aidb::Error>(())
-//! ```
-//!
-//! It also has [typed maps](Replicated::map), [typed commands](CommandDef), [mirrors](Mirror), [leases](Replicated::grant),
-//! [locks](Replicated::lock), [elections](Replicated::election),
-//! [transactions](Replicated::transact), [watches](Replicated::watch) and [caches](Replicated::cache).
-//!
-//! # Outcomes
-//!
-//! A successful write takes effect exactly once, however often the leader changes. If it fails with
-//! [`ErrorKind::Unknown`](crate::ErrorKind), it may have taken effect or may still do so. Any other error guarantees
-//! that it has not and never will, except when granting or revoking a lease or lock.
+//! [`Replicated`], a durable map across several processes. The module `aidb::replicated` documents its outcomes.
 
 // Nodes use the server's links, identities and membership code, including in simulation, so there is only one transport
 // and simulated tests cover the production code. A `get` runs on the leader, so it need not wait for a follower to
@@ -57,7 +27,7 @@ mod api;
 mod backup;
 mod client;
 mod config;
-#[doc(hidden)]
+#[allow(missing_docs, reason = "only our own crates use it")]
 pub mod format;
 pub(crate) mod knobs;
 mod leader;
@@ -67,7 +37,7 @@ mod planted;
 mod storage;
 mod supervisor;
 mod sync;
-pub(crate) mod typed;
+pub mod typed;
 mod watch;
 
 pub use api::async_map::AsyncReplicated;
@@ -78,13 +48,11 @@ pub use api::statistics::Statistics;
 pub use api::status::{NodeStatus, Status, StatusChanges};
 pub use api::txn::{Condition, Txn, TxnOutcome};
 pub use api::view::View;
-#[doc(hidden)]
 pub use backup::load_stopped;
 pub use backup::rescue;
 pub use config::{Cluster, KnownNodes};
 pub use leases::handle::{Lease, LeaseId};
 pub use leases::lock::{Elected, Election, Lock};
-#[doc(hidden)]
 pub use planted::PLANTED_BUGS;
 pub use storage::versions::Versioned;
 pub use sync::promise::Call;
@@ -101,38 +69,38 @@ pub use watch::cache::{Cache, Cached};
 pub use watch::stream::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
-pub use crate::base::health::{HealthState, NodeHealth};
-#[doc(inline)]
 pub use crate::runtime::Platform;
+#[doc(inline)]
+pub use aidb_engine::base::health::{HealthState, NodeHealth};
 
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{Error, Result};
-use crate::env::{EnvJoin, StdEnv};
-use crate::lsm::{Options, Value, WriteBatch};
 use crate::membership::node_dir::NodeFile;
 use crate::runtime::Runtime;
-use aidb_engine::internal::{ErrorExt, while_dropping};
+use aidb_engine::base::panics::while_dropping;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{EnvJoin, StdEnv};
+use aidb_engine::lsm::{Options, Value, WriteBatch};
 use node::{check_presence, node_dir, node_options};
 use supervisor::{Shared, supervise};
 
 /// The local node of a [replicated map](self). Threads can share it by reference.
 ///
 /// # Errors of all calls
-/// - [`Unknown`](crate::ErrorKind::Unknown): a write got no reply within the [timeout](Cluster::timeout) and may still
+/// - [`Unknown`](aidb_engine::ErrorKind::Unknown): a write got no reply within the [timeout](Cluster::timeout) and may still
 ///   take effect.
-/// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing changed. The message lists
+/// - [`TimedOut`](aidb_engine::ErrorKind::TimedOut): no leader was reached in time, and nothing changed. The message lists
 ///   the unreachable nodes.
-/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100
+/// - [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100
 ///   MiB.
-/// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full and it is transferring leadership, or no
+/// - [`NoSpace`](aidb_engine::ErrorKind::NoSpace): the leader's disk is full and it is transferring leadership, or no
 ///   majority has space for the write.
 /// - Any error that stopped the node, such as a stale data directory. The message gives the remedy.
-/// - [`Io`](crate::ErrorKind::Io): every replica is corrupt.
-/// - [`Corruption`](crate::ErrorKind::Corruption): a view read hit local corruption.
+/// - [`Io`](aidb_engine::ErrorKind::Io): every replica is corrupt.
+/// - [`Corruption`](aidb_engine::ErrorKind::Corruption): a view read hit local corruption.
 ///
 /// After a disk read, write or sync fails, the node tries to reopen its directory once a second. Calls wait for this
 /// until they time out.
@@ -192,7 +160,7 @@ impl Replicated {
 
         if !node.has(NodeFile::Addresses) {
             let message = format!("cannot write to {node}: free some disk space and retry");
-            return Err(Error::new(crate::ErrorKind::Io, message));
+            return Err(Error::new(aidb_engine::ErrorKind::Io, message));
         }
         Ok(())
     }
@@ -326,7 +294,7 @@ impl<P: Platform> Replicated<P> {
     /// Atomically checks a transaction's conditions and writes one of its two batches.
     ///
     /// # Errors
-    /// Fails if a node runs a release before 0.2.0, or with [`NotFound`](crate::ErrorKind::NotFound) if a put uses a
+    /// Fails if a node runs a release before 0.2.0, or with [`NotFound`](aidb_engine::ErrorKind::NotFound) if a put uses a
     /// lease that has ended. The errors from [`write`](Self::write) also apply.
     pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
         self.calls.transact(txn).wait()
@@ -338,7 +306,7 @@ impl<P: Platform> Replicated<P> {
     /// The leader measures the TTL on its monotonic clock. After an election or an outage, every lease's TTL restarts.
     ///
     /// ```no_run
-    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
     /// let lease = db.grant(std::time::Duration::from_secs(5))?;
     /// db.put_with_lease("service/web/1", "10.0.0.1:80", lease.id())?;
@@ -362,7 +330,7 @@ impl<P: Platform> Replicated<P> {
     /// [`Lock::is_held`] still return true there, so revoke only if the holder is dead or its writes are fenced.
     ///
     /// ```no_run
-    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
     /// if let Some(holder) = db.election("scheduler").leader().wait()? {
     ///     db.revoke(aidb::replicated::LeaseId(holder.token))?;
@@ -456,7 +424,7 @@ impl<P: Platform> Replicated<P> {
     /// once, or reports that the revision is no longer available.
     ///
     /// ```no_run
-    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
     /// let view = db.snapshot()?;
     /// println!("{} settings", view.prefix("setting/").count());
@@ -486,7 +454,7 @@ impl<P: Platform> Replicated<P> {
     /// writes, but may lack any number of recent ones, including this node's own. After a crash, it has everything that
     /// the node had applied except in its last moments.
     ///
-    /// On a node that started with an empty directory, reads fail with [`TimedOut`](crate::ErrorKind::TimedOut) until
+    /// On a node that started with an empty directory, reads fail with [`TimedOut`](aidb_engine::ErrorKind::TimedOut) until
     /// it has received the map.
     pub fn local(&self) -> View {
         let view = self.calls.shared.node().and_then(|node| node.view());
@@ -539,7 +507,7 @@ impl<P: Platform> Replicated<P> {
     /// Takes an online backup by writing a [snapshot](Self::snapshot) to the new directory `dir` as an ordinary
     /// database.
     ///
-    /// Open the backup with [`DB::open`](crate::DB), where it has the same typed maps, or restore it into a new cluster with [`Cluster::bootstrap_from`].
+    /// Open the backup with [`DB::open`](aidb_engine::DB), where it has the same typed maps, or restore it into a new cluster with [`Cluster::bootstrap_from`].
     /// It is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
     /// keep their deadlines, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
     /// suffix until it is complete and durable.

@@ -2,7 +2,7 @@
 
 use crate::cluster::FeatureKeys;
 use crate::replicated::knobs;
-use aidb_engine::internal::{ErrorExt, report_panic};
+use aidb_engine::base::panics::report_panic;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,15 +22,10 @@ use super::typed::catalog::{MAPS_FEATURE, check_compatibility};
 use super::typed::open::{LocalReplica, OpenMaps};
 use super::watch::feed::{Feed, Promptness};
 use super::{Cluster, Revision, View};
-use crate::base::coding::get_u64;
-use crate::base::release::{Need, Release};
-use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::{FrameKind, Status};
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
-use crate::env::{Disk, EnvJoin, Mutex, Net, NodeId};
 use crate::failure;
-use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
 use crate::membership::bus::passwords::Passwords;
 use crate::membership::bus::transport::{Guard, Sockets};
@@ -38,12 +33,17 @@ use crate::membership::join::Applicant;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::membership::recovery::{self, Recovery};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
-use crate::planted;
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
-use crate::store::Store;
-use aidb_engine::internal::exists;
+use aidb_engine::base::coding::get_u64;
+use aidb_engine::base::release::{Need, Release};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::file_check::exists;
+use aidb_engine::env::{Disk, EnvJoin, Mutex, Net, NodeId};
+use aidb_engine::lsm::{Durability, Options};
+use aidb_engine::planted;
+use aidb_engine::store::Store;
 
 /// Index of the group that holds the map. The meta group follows it.
 pub(crate) const GROUP: usize = 0;
@@ -136,7 +136,7 @@ impl<P: Platform> MapNode<P> {
                 applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
             };
             recovery
-                .run_with(&|store, last, _| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
+                .run(&|store, last, _| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
                 .map_err(io_error)?;
         }
 
@@ -164,7 +164,13 @@ impl<P: Platform> MapNode<P> {
         let dir = shared.hold(&dir)?;
         let data = (dir.clone(), shared.options.clone(), cluster.log_bytes);
         let is_new = !dir.has(NodeFile::Engine);
-        let membership = match Membership::open(place, data, (listener, guard), stopping.clone()) {
+        let membership = match Membership::open(
+            place,
+            data,
+            crate::cluster::reject_feature_keys,
+            (listener, guard),
+            stopping.clone(),
+        ) {
             Err(_) if !is_new && dir.has(NodeFile::Lost) => return MapNode::open(shared, stopping),
             opened => opened?,
         };
@@ -208,7 +214,7 @@ impl<P: Platform> MapNode<P> {
         self.start_thread("aidb-writes", |node| node.writes.run(node, true))?;
         self.start_thread("aidb-reads", |node| node.reads.run(node, false))?;
         self.start_thread("aidb-leases", |node| node.renewals.run(node))?;
-        self.membership.start_serving(&(self.clone() as _), Vec::new()).map_err(io_error)
+        self.membership.start(&(self.clone() as _), Vec::new()).map_err(io_error)
     }
 
     /// Spawns a thread. If it panics, the node stops.

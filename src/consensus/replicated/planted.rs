@@ -1,7 +1,6 @@
 //! The replicated map's planted bugs, which the simulator uses to test its own checkers.
 
 /// The planted bugs that tests can enable in this layer, and their effects.
-#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_open_call_refused", "a call that may have taken effect is reported as refused"),
     ("replicated_repeated_after_expiry", "a call is executed again under a new session"),

@@ -22,13 +22,12 @@ use super::sync::wakeup::Wakeup;
 use super::typed::open::OpenMaps;
 use super::watch::feed::Feed;
 use super::{AsyncReplicated, Cluster};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Mutex, NodeId};
-use crate::lsm::Options;
 use crate::membership::node_dir::NodeDir;
 use crate::runtime::tasks::{Changes, Latch, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Mutex, NodeId};
+use aidb_engine::lsm::Options;
 
 /// Delay before reopening a failed node.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Divides the process's file descriptors between connections and storage.
 
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
 
 /// Number of file descriptors reserved for storage.
 const FILES_RESERVED: u64 = 512;

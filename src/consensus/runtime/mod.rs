@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
-use crate::env::{Env, StdEnv};
+use aidb_engine::env::{Env, StdEnv};
 
 /// An environment with tasks and sockets: either [`StdEnv`] or the simulator's. The default value is the calling
 /// thread's environment.

@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use super::descriptors::{raise_file_limit, takes_reserved};
 use super::threads::POOL;
 use super::{ListenOptions, Listener, Network, Runtime, Signal};
-use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
-use aidb_engine::internal::set_read_hook;
+use aidb_engine::env::wait_hook::set_read_hook;
+use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
 
 /// Name and stack size for runtime threads. Scripts can recurse deeply, and the OS commits only the pages in use.
 const THREAD_NAME: &str = "aikv";

@@ -5,7 +5,7 @@
 //! used, because both would otherwise generate their own random numbers. `tests/tidy.rs` enforces this. **Checked by**
 //! `the_server_does_not_bypass_its_host` and `the_same_seed_is_the_same_run`.
 
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Add, Sub};

@@ -1,4 +1,4 @@
-//! The thresholds of the record log that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of the record log that the simulator lowers; see `crate::env::knob::Knob`.
 
 use super::archive::format::{BLOCK_BYTES, TRAILER_BYTES};
 use std::time::Duration;

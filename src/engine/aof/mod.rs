@@ -19,17 +19,12 @@
 pub mod archive;
 #[cfg(test)]
 mod crypt_tests;
-#[doc(hidden)]
 pub mod cursor;
 pub(crate) mod knobs;
-#[doc(hidden)]
 pub mod manifest;
-#[doc(hidden)]
 pub mod reader_pool;
-#[doc(hidden)]
 pub mod record;
 pub mod store;
-#[doc(hidden)]
 pub mod tiered;
 #[cfg(test)]
 mod view_tests;
@@ -41,9 +36,7 @@ pub use store::{
     Retention, Ticket,
 };
 
-#[doc(hidden)]
 pub use crate::log::{Append, Appended, Find, Frame, FrameKind, Log, LogOptions, SegmentInfo};
-#[doc(hidden)]
 pub use crate::log::{DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, MARKS, PLANTED_BUGS, STORE_MARKS, STORE_PLANTED_BUGS};
 pub use crate::log::{
     Damage, Distribution, FlushCause, FlushControllerMetrics, KeyRing, LogError, LogStats, Lsn, RecoveryReport,

@@ -110,7 +110,8 @@ const BAD_SECTOR_CODES: &[i32] = match () {
 };
 
 impl Error {
-    pub(crate) fn new(kind: ErrorKind, message: String) -> Error {
+    #[doc(hidden)]
+    pub fn new(kind: ErrorKind, message: String) -> Error {
         Error(Arc::new(Inner::new(kind, message, None)))
     }
 
@@ -130,7 +131,8 @@ impl Error {
     }
 
     /// Wraps a failed read. If the device reports a bad sector, `file` counts as [corrupt](Self::damaged_file).
-    pub(crate) fn read(file: &Path, source: io::Error) -> Error {
+    #[doc(hidden)]
+    pub fn read(file: &Path, source: io::Error) -> Error {
         let is_bad_sector = source.raw_os_error().is_some_and(|number| BAD_SECTOR_CODES.contains(&number));
         Error::from_os("read", file, source, is_bad_sector)
     }
@@ -200,7 +202,8 @@ impl Error {
     }
 
     /// Reports a write whose outcome is unknown.
-    pub(crate) fn unknown(why: impl fmt::Display) -> Error {
+    #[doc(hidden)]
+    pub fn unknown(why: impl fmt::Display) -> Error {
         Error::new(ErrorKind::Unknown, format!("the outcome is unknown, and the call may still take effect: {why}"))
     }
 
@@ -284,13 +287,15 @@ impl Error {
     }
 
     /// Returns true if no file descriptor was free. Nothing was attempted, and the operation may be retried.
-    pub(crate) fn is_out_of_descriptors(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_out_of_descriptors(&self) -> bool {
         let source = self.0.source.as_deref().and_then(|source| source.downcast_ref::<io::Error>());
         source.is_some_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
     }
 
     /// Returns true if the cause is a directory or log that was deleted while it was in use.
-    pub(crate) fn is_deleted(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_deleted(&self) -> bool {
         let causes = std::iter::successors(std::error::Error::source(self), |cause| cause.source());
         causes
             .filter_map(|cause| cause.downcast_ref::<io::Error>())
@@ -298,7 +303,8 @@ impl Error {
     }
 
     /// Returns true if the operation ran out of disk space or file descriptors, so it may be retried unchanged.
-    pub(crate) fn is_transient(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
         self.0.kind == ErrorKind::NoSpace || self.is_out_of_descriptors()
     }
 
@@ -312,7 +318,8 @@ impl Error {
     }
 
     /// Attaches recovery advice to a corruption error.
-    pub(crate) fn with_way_out(&self, hint: &str, is_repairable: bool) -> Error {
+    #[doc(hidden)]
+    pub fn with_way_out(&self, hint: &str, is_repairable: bool) -> Error {
         let inner = Inner::new(self.0.kind.clone(), format!("{self}; {hint}"), None);
         Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, has_hint: true, ..inner }))
     }
@@ -324,7 +331,8 @@ impl Error {
     }
 
     /// Returns true for corruption that a replica can repair.
-    pub(crate) fn is_repairable(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_repairable(&self) -> bool {
         self.0.is_repairable
     }
 

@@ -97,7 +97,6 @@ pub fn stall(age: Duration) -> Option<String> {
 
 /// Progress of a repair. The text never includes file names or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RepairStatus {
     /// What the repair is doing, or why it is blocked and how to unblock it.
     pub words: &'static str,

@@ -32,13 +32,13 @@ pub const fn target<const LEN: usize>(module_path: &str) -> [u8; LEN] {
 #[macro_export]
 macro_rules! log_with_target {
     ($macro:ident, $($arguments:tt)+) => {{
-        const LEN: usize = $crate::internal::logging::target_len(module_path!());
-        const BYTES: [u8; LEN] = $crate::internal::logging::target(module_path!());
+        const LEN: usize = $crate::base::logging::target_len(module_path!());
+        const BYTES: [u8; LEN] = $crate::base::logging::target(module_path!());
         const TARGET: &str = match str::from_utf8(&BYTES) {
             Ok(target) => target,
             Err(_) => unreachable!(),
         };
-        $crate::internal::logging::tracing::$macro!(target: TARGET, $($arguments)+)
+        $crate::base::logging::tracing::$macro!(target: TARGET, $($arguments)+)
     }};
 }
 

@@ -49,15 +49,17 @@ impl ProcessMemory {
 
     /// Returns the resident size at which a request is stopped. Stopping takes memory too, because Lua rebuilds its
     /// string table as it frees a state.
-    pub(crate) fn critical_bytes(&self) -> usize {
+    pub fn critical_bytes(&self) -> usize {
         self.limit / 16 * 15
     }
 
-    pub(crate) fn start_purging(&self) {
+    /// Makes the allocator return freed memory to the system in the background.
+    pub fn start_purging(&self) {
         (self.start_purging)();
     }
 
-    pub(crate) fn purge_once(&self) {
+    /// Makes the allocator return freed memory to the system now.
+    pub fn purge_once(&self) {
         (self.purge_once)();
     }
 }
@@ -162,7 +164,7 @@ impl Reservation {
     }
 
     /// Resizes to `bytes`, unless that would take the pool above `limit`.
-    pub(crate) fn resize_within(&mut self, bytes: usize, limit: usize) -> bool {
+    pub fn resize_within(&mut self, bytes: usize, limit: usize) -> bool {
         if bytes > self.bytes {
             let added = bytes - self.bytes;
             let grow = |used: usize| used.checked_add(added).filter(|used| *used <= limit);

@@ -4,9 +4,9 @@
 
 pub mod checksum;
 pub mod coding;
-pub(crate) mod concat_map;
+pub mod concat_map;
 pub mod error;
-pub(crate) mod export_guard;
+pub mod export_guard;
 pub mod exposition;
 #[cfg(test)]
 pub(crate) mod fixtures;
@@ -14,20 +14,18 @@ pub mod hash;
 pub mod health;
 pub mod key;
 pub mod limits;
-pub(crate) mod logging;
-#[doc(hidden)]
+pub mod logging;
 pub mod memory_pool;
-pub(crate) mod needs;
-pub(crate) mod panics;
-pub(crate) mod prefetch;
+pub mod needs;
+pub mod panics;
+pub mod prefetch;
 pub mod release;
-pub(crate) mod sort;
-pub(crate) mod sorted_map;
-#[doc(hidden)]
+pub mod sort;
+pub mod sorted_map;
 pub mod template;
 #[cfg(any(test, feature = "testing"))]
-pub(crate) mod test_scale;
-pub(crate) mod zstandard;
+pub mod test_scale;
+pub mod zstandard;
 
 pub use error::{Error, ErrorKind, Result};
 pub(crate) use panics::{report_panic, while_dropping};

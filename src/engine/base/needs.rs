@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 pub struct Needs([OnceLock<String>; Release::ALL.len()]);
 
 impl Needs {
+    /// Records a requirement.
     pub fn note(&self, need: Need<'_>) {
         self.0[need.release as usize].get_or_init(|| need.feature.to_owned());
     }

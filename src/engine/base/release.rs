@@ -58,7 +58,8 @@ impl Release {
     }
 
     /// Returns the earliest release that speaks `protocol`. Protocol versions before 7 all map to 0.1.0.
-    pub(crate) const fn of_protocol(protocol: u32) -> Release {
+    #[doc(hidden)]
+    pub const fn of_protocol(protocol: u32) -> Release {
         match protocol {
             ..=6 => Release::V0_1_0,
             7 => Release::V0_1_1,

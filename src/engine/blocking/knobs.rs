@@ -1,4 +1,4 @@
-//! The thresholds of the `async` APIs that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of the `async` APIs that the simulator lowers; see `crate::env::knob::Knob`.
 
 crate::declare_knobs! {
     /// Maximum number of parallel calls per database, which is enough to fill the queue of an SSD.

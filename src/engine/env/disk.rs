@@ -346,7 +346,6 @@ pub fn write_file_atomic<D: Disk>(disk: &D, path: &Path, bytes: &[u8]) -> io::Re
 }
 
 /// Like [`write_file_atomic`], but calls `prepare` on the empty temporary file to set its owner and permissions.
-#[doc(hidden)]
 pub fn write_file_atomic_as<D: Disk>(
     disk: &D,
     path: &Path,

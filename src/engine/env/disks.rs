@@ -33,7 +33,6 @@ impl StdDisk {
 
 /// Sets a function that receives the path of every store that the calling thread opens on the real file system. The
 /// simulator uses it to detect tests that bypass the simulated disk.
-#[doc(hidden)]
 pub fn set_open_hook(hook: Option<fn(&Path)>) {
     OPEN_HOOK.set(hook);
 }

@@ -24,12 +24,12 @@ macro_rules! declare_knobs {
     ($($(#[$doc:meta])+ $knob:ident: $type:ty = $name:literal, $production:expr, min $min:expr;)+) => {
         $(
             $(#[$doc])+
-            pub(crate) const $knob: $crate::internal::Knob<$type> =
-                $crate::internal::Knob::new($name, $production, $min);
+            pub(crate) const $knob: $crate::env::knob::Knob<$type> =
+                $crate::env::knob::Knob::new($name, $production, $min);
         )+
 
         /// Every knob of this layer.
-        pub(crate) const ALL: &[$crate::internal::KnobSpec] = &[$($knob.spec),+];
+        pub(crate) const ALL: &[$crate::env::knob::KnobSpec] = &[$($knob.spec),+];
     };
 }
 

@@ -40,7 +40,6 @@ fn root() -> PathBuf {
 }
 
 /// Returns the path of a directory in memory that does not exist yet.
-#[doc(hidden)]
 pub fn new_dir() -> PathBuf {
     static COUNT: AtomicU64 = AtomicU64::new(1);
     root().join(COUNT.fetch_add(1, Ordering::Relaxed).to_string())

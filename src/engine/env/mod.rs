@@ -19,19 +19,18 @@ mod code_id;
 #[cfg(target_os = "linux")]
 mod condvar;
 mod cpu_sharing;
-pub(crate) mod disk;
+pub mod disk;
 mod disks;
-pub(crate) mod file_check;
+pub mod file_check;
 mod held;
-pub(crate) mod knob;
+pub mod knob;
 mod memory;
-#[doc(hidden)]
 pub mod memory_limit;
 mod net;
 mod planted;
 mod pool;
 mod prefault;
-pub(crate) mod probes;
+pub mod probes;
 mod std;
 mod sync;
 #[cfg_attr(unix, path = "unix.rs")]
@@ -40,7 +39,7 @@ mod system;
 mod thread_mark;
 mod time;
 mod underway;
-pub(crate) mod wait_hook;
+pub mod wait_hook;
 mod window;
 mod witness;
 
@@ -49,24 +48,19 @@ pub use self::std::plant;
 #[cfg(all(test, target_os = "linux"))]
 pub(crate) use self::std::tests::{fork_off, in_child, is_alone};
 pub use self::std::{StdCondvar, StdEnv, StdJoin};
-#[doc(hidden)]
 pub use disk::write_file_atomic_as;
 pub use disk::{DirEntry, Disk, DiskFile, OpenMode, SyncKind, read_file, write_file_atomic, write_zeros};
 pub(crate) use disk::{insist, settle_full, write_beside};
-#[doc(hidden)]
 pub use disks::set_open_hook;
 pub use disks::{StdDirLock, StdDisk, StdFile};
 pub(crate) use file_check::{hold_and_lock, hold_if_present};
 pub(crate) use knob::CurrentEnv;
-#[doc(hidden)]
 pub use memory::new_dir as new_dir_in_memory;
 pub use net::{Net, NodeId};
 pub use pool::is_out_of_files;
 pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};
-#[doc(hidden)]
 pub use thread_mark::{ThreadMark, ThreadMarks};
 pub use time::{Mono, Wall};
-#[doc(hidden)]
 pub use underway::Underway;
 pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 pub use window::disable_mapped_writes;

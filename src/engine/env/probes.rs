@@ -45,7 +45,7 @@ impl ProbeHooks {
 #[macro_export]
 macro_rules! sometimes {
     ($condition:expr, $label:expr $(,)?) => {
-        if let ::core::option::Option::Some(hooks) = $crate::internal::ProbeHooks::installed() {
+        if let ::core::option::Option::Some(hooks) = $crate::env::probes::ProbeHooks::installed() {
             (hooks.sometimes)($condition, $label);
         }
     };
@@ -64,7 +64,7 @@ macro_rules! sometimes {
 #[macro_export]
 macro_rules! buggify {
     () => {
-        $crate::internal::ProbeHooks::installed()
+        $crate::env::probes::ProbeHooks::installed()
             .is_some_and(|hooks| (hooks.buggify)(::core::panic::Location::caller()))
     };
 }

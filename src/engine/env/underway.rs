@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// The start time of one thread's current operation. Other threads can read it without locking.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Underway(AtomicU64);
 
 impl Underway {

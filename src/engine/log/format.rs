@@ -133,7 +133,6 @@ impl FormatVersion {
 /// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[doc(hidden)]
 pub enum FrameKind {
     /// User records.
     Data = 1,
@@ -336,7 +335,7 @@ impl SegmentHeader {
     }
 
     /// Returns the stored version number.
-    pub(crate) fn version_number(&self) -> u8 {
+    pub fn version_number(&self) -> u8 {
         if self.is_compact() { COMPACT_VERSION } else { self.version as u8 }
     }
 

@@ -57,7 +57,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Appended frames survive a process crash once [`write_out`](Log::write_out) returns, and a power loss once
 /// [`sync_to`](Log::sync_to) returns. Some prefix of the later frames also survives. Dropping a log neither writes nor
 /// syncs it.
-#[doc(hidden)]
 pub struct Log<E: Env>(pub(super) Arc<LogInner<E>>);
 
 impl<E: Env> Clone for Log<E> {
@@ -579,7 +578,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Fails until there is space to replenish the reserve that recovery used.
-    pub(crate) fn check_reserve(&self) -> Result<()> {
+    pub fn check_reserve(&self) -> Result<()> {
         self.0.check_reserve()
     }
 
@@ -608,7 +607,7 @@ impl<E: Env> Log<E> {
 
     /// Poisons the log if its active segment or a [held](Env::hold_dir) directory has been deleted or overwritten.
     /// Every sync checks this too, so it is only needed for writes that are not synced, and for a log that is idle.
-    pub(crate) fn check_files(&self) -> Result<()> {
+    pub fn check_files(&self) -> Result<()> {
         let inner = &*self.0;
         // Leave the check to the next call rather than wait for a write, which may hang.
         let Some(io) = inner.io.try_lock() else { return Ok(()) };
@@ -733,7 +732,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Returns the environment.
-    pub(crate) fn env(&self) -> &E {
+    pub fn env(&self) -> &E {
         &self.0.env
     }
 }

@@ -1,4 +1,4 @@
-//! The thresholds of the segmented log that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of the segmented log that the simulator lowers; see `crate::env::knob::Knob`.
 
 use super::format::FRAME_BYTES;
 

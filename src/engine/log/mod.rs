@@ -59,47 +59,37 @@
 
 mod buffer;
 pub mod chain;
-pub(crate) mod compact;
-#[doc(hidden)]
+pub mod compact;
 pub mod crypt;
 mod disk_full;
 mod end_marker;
 pub mod error;
 pub mod format;
 mod group_commit;
-#[doc(hidden)]
 pub mod handle;
-#[doc(hidden)]
 pub mod index;
 pub(crate) mod knobs;
-#[doc(hidden)]
 pub mod metrics;
-#[doc(hidden)]
 pub mod names;
 pub mod notifier;
-#[doc(hidden)]
 pub mod read;
 mod recovery;
 mod rewrite;
 mod roll;
-#[doc(hidden)]
 pub mod salvage;
-pub(crate) mod scan;
-pub(crate) mod scrub;
+pub mod scan;
+pub mod scrub;
 pub mod sealed;
 #[cfg(test)]
 mod sealed_tests;
-pub(crate) mod segment;
+pub mod segment;
 mod segment_lookup;
-#[doc(hidden)]
 pub mod tail;
-#[doc(hidden)]
+#[allow(missing_docs, reason = "only our own crates use it")]
 pub mod test_env;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod types;
-#[doc(hidden)]
 pub mod verify;
 pub mod view;
 mod write;
@@ -115,7 +105,6 @@ pub use types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, Recove
 pub use verify::{Damage, VerifyReport};
 
 /// This layer's coverage points. A simulation campaign fails unless it reaches all of them.
-#[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "aof.ahead",
     "aof.carried",
@@ -137,7 +126,6 @@ pub const MARKS: &[&str] = &[
 ];
 
 /// Bugs that the simulator can enable in this layer, as `(name, effect)` pairs.
-#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ack_before_sync", "a group is acknowledged without a sync"),
     ("aof_ack_later_appends", "a sync acknowledges what was appended while it ran (R8)"),
@@ -160,7 +148,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`PLANTED_BUGS`], for scenarios in which the disk is temporarily full.
-#[doc(hidden)]
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refused_frame_whole", "an append is refused although all of it was written, and a crash brings it back (R7)"),
     ("aof_replaced_before_dir_sync", "a replaced segment is overwritten while it may still have its name (R5)"),
@@ -169,7 +156,6 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`PLANTED_BUGS`], for scenarios that corrupt or tear a file at a specific offset.
-#[doc(hidden)]
 pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
     ("aof_end_marker_ignored", "a log that has lost its end opens as a shorter one (R12)"),
@@ -180,7 +166,6 @@ pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// Like [`PLANTED_BUGS`], for bugs that are only reachable or observable through [`crate::log::chain::SegmentChain`]
 /// and the record store.
-#[doc(hidden)]
 pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ack_into_deleted_file", "a sync counts although its file has been deleted"),
     ("aof_archive_attempt_forgotten", "an upload is abandoned and forgotten, leaking its object"),
@@ -205,7 +190,6 @@ pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`MARKS`], for code that is only reachable through [`crate::log::chain::SegmentChain`] and the record store.
-#[doc(hidden)]
 pub const STORE_MARKS: &[&str] = &[
     "aof.archived",
     "aof.archived_read",

@@ -242,7 +242,7 @@ impl<E: Env> SegmentReader<E> {
     }
 
     /// Returns a reader over the frames in `from..limit`. `from` must be a frame boundary.
-    pub(crate) fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<E, Arc<SegmentReader<E>>> {
+    pub fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<E, Arc<SegmentReader<E>>> {
         FrameReader::new(&self.env, self.clone(), &self.header, u64::MAX, from, limit).with_key(self.key.clone())
     }
 

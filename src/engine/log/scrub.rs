@@ -75,7 +75,7 @@ impl<E: Env> Log<E> {
 
     /// Records a read error for segment `number` if it indicates corruption. Dropped segments are ignored, because
     /// their files may have been recycled.
-    pub(crate) fn note_damage(&self, number: u64, error: &Error) {
+    pub fn note_damage(&self, number: u64, error: &Error) {
         if error.damaged_file().is_some() && self.has_segment(number) {
             let mut last = self.0.damage.error.lock();
             if self.0.damage.number.fetch_max(number, Ordering::Relaxed) < number {
@@ -86,7 +86,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Returns the number and error of a corrupt segment that is still in the log.
-    pub(crate) fn damage(&self) -> Option<(u64, Error)> {
+    pub fn damage(&self) -> Option<(u64, Error)> {
         let number = Some(self.0.damage.number.load(Ordering::Relaxed))
             .filter(|number| *number != 0 && self.has_segment(*number))?;
         Some((number, self.0.damage.error.lock().clone()?))

@@ -28,7 +28,6 @@ pub const JOINED_BYTES: usize = 16 << 10;
 
 /// Options for opening a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct LogOptions {
     /// Segment file size in bytes, including the header. Must be a multiple of 4096 and at least 8 KiB. Defaults to 64
     /// MiB.
@@ -119,7 +118,6 @@ impl LogOptions {
 
 /// A batch to append. It is stored in one frame and recovered atomically.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Append<'a> {
     /// [`FrameKind::Data`], [`FrameKind::Meta`] or [`FrameKind::Rewrite`]. The other kinds are internal.
     pub kind: FrameKind,
@@ -144,7 +142,6 @@ impl Append<'_> {
 
 /// The position and IDs of an appended batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Appended {
     /// The first record ID.
     pub first_id: u64,
@@ -158,7 +155,6 @@ pub struct Appended {
 
 /// A search target in the segment being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Find {
     /// The record with this ID.
     Id(u64),
@@ -170,7 +166,6 @@ pub enum Find {
 
 /// Metadata for a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SegmentInfo {
     /// The segment number, which starts at 1 and determines the file name.
     pub number: u64,
@@ -196,7 +191,6 @@ pub struct SegmentInfo {
 
 /// One recovered frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Frame<'a> {
     /// Where the frame begins.
     pub lsn: Lsn,

@@ -1,8 +1,5 @@
 //! Layer 3: the LSM key-value engine, [`Engine`].
 //!
-//! The main types are re-exported at the crate root. This module adds merge operators ([`merge`]), compaction filters,
-//! events and detailed statistics.
-//!
 //! The source is organized into five layers. A directory may only use those in its own row and above, which
 //! `tests/tidy.rs` enforces.
 //!
@@ -40,11 +37,9 @@ mod versions;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use self::config::budget::MEMORY_BYTES_MIN;
 pub use self::config::compaction_filter::{CompactionFilter, Verdict};
 pub(crate) use self::config::declarations::check_keyspace_name;
-#[doc(hidden)]
 pub use self::config::disk_limit::DiskLimit;
 pub use self::config::events::{CompactionReason, Event, Listener};
 pub(crate) use self::config::knobs;
@@ -64,7 +59,6 @@ pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
 pub use self::handles::corrupt_values::CorruptValue;
 pub use self::handles::db::{CommitInfo, DB, Engine};
-#[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
 pub(crate) use self::handles::map_support::{FormatFence, Lifetime, Moment};
@@ -79,33 +73,29 @@ pub use self::handles::readable::{Readable, Scoped};
 pub(crate) use self::handles::reader::TreeReader;
 pub use self::handles::sizes::KeyspaceStatistics;
 pub use self::handles::snapshot::Snapshot;
-pub(crate) use self::handles::table_losses;
+pub use self::handles::table_losses;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
-#[doc(hidden)]
 pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
 pub use self::metrics::timings::Latencies;
 pub(crate) use self::reads::early_reads::ScanWindow;
 pub use self::reads::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
-pub(crate) use self::versions::estimate;
+pub use self::versions::estimate;
 pub(crate) use self::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, REVERSE_INDEX, index_keyspace_name, is_internal_keyspace, replaced_name, scratch_name,
     version_keyspace_name,
 };
 pub(crate) use self::versions::tree::{IndexOrigin, MapHandles};
-#[doc(hidden)]
 pub use self::{
     files::corruption::WAY_OUT, files::corruption::WAY_OUT_BY_FAILOVER, files::open_retry as second_look,
     handles::repair_by_copy::DamagedTable,
 };
 
 pub use self::config::merge;
-#[doc(hidden)]
 pub use self::files::gate::{GateEvent, Mark};
-pub(crate) use self::files::{corruption, file_names, gate};
+pub use self::files::{corruption, file_names, gate};
 
 /// Modules used by the server, the simulator and the fuzz targets, re-exported without their layer prefix.
-#[doc(hidden)]
 pub use self::{
     config::options,
     core::{integrity, stats},
@@ -116,7 +106,6 @@ pub use self::{
     versions::db_iter,
 };
 
-#[doc(hidden)]
 pub use self::probes::{
     BEHIND_PLANTED_BUGS, BOUND_PLANTED_BUGS, FILTER_PLANTED_BUGS, FULL_PLANTED_BUGS, INGEST_PLANTED_BUGS, MARKS,
     PIPELINE_PLANTED_BUGS, PLANTED_BUGS, REPAIR_PLANTED_BUGS,

@@ -1,7 +1,6 @@
 //! The names of the engine's coverage points and planted bugs, which the simulator reads.
 
 /// This layer's coverage points. A simulation campaign fails unless it reaches all of them.
-#[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "lsm.backup",
     "lsm.backup_purged",
@@ -60,7 +59,6 @@ pub const MARKS: &[&str] = &[
 ];
 
 /// Planted bugs, as (name, effect), that need a scenario to delay a thread at a specific point.
-#[doc(hidden)]
 pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
     ("expiry_overtakes_merge", "an expired value is dropped while an earlier merge into it is still being committed"),
     ("ingest_between_reads", "a read that races with an ingest sees later commits but not the ingested data"),
@@ -71,12 +69,10 @@ pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Planted bugs, as (name, effect), that need a compaction filter and that the `engine` profile rarely catches.
-#[doc(hidden)]
 pub const FILTER_PLANTED_BUGS: &[(&str, &str)] =
     &[("filter_under_snapshot", "a compaction filter removes data visible to a snapshot taken during the compaction")];
 
 /// Planted bugs, as (name, effect), that need a scenario with several busy writers.
-#[doc(hidden)]
 pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("visible_before_earlier_group", "a writer publishes its commit while an earlier one is still being inserted"),
     ("commit_returns_before_visible", "a commit returns while it still waits for the inserts of an earlier one"),
@@ -84,12 +80,10 @@ pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Planted bugs, as (name, effect), that need a scenario to fill the disk at a specific point.
-#[doc(hidden)]
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] =
     &[("manifest_refused_edit_whole", "a fully written edit is reported as failed, but takes effect after a restart")];
 
 /// Planted bugs, as (name, effect), that need a scenario with megabytes of data and no idle time.
-#[doc(hidden)]
 pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
     ("memory_share_for_each_keyspace", "each keyspace uses the whole memtable budget"),
     ("memory_indexes_stay_whole", "indexes and filters stay in memory, however large they get"),
@@ -99,7 +93,6 @@ pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// Planted repair bugs, as (name, effect), that need a scenario or saved case with a precisely placed crash or
 /// corruption.
-#[doc(hidden)]
 pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_moves_log_first", "repair quarantines the log before CURRENT points to the new MANIFEST"),
     ("repair_counts_unfinished_manifest", "repair prefers the MANIFEST of an interrupted repair to the current one"),
@@ -108,12 +101,10 @@ pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Planted ingest bugs, as (name, effect), that need a scenario where the disk stalls for many seconds.
-#[doc(hidden)]
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
     &[("ingests_wake_each_other", "stalled ingests wake each other forever")];
 
 /// Planted bugs, as (name, effect), that the simulator can enable in this layer.
-#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("manifest_not_synced", "the MANIFEST is written but never synced"),
     (

@@ -1,28 +1,10 @@
-//! Typed maps: keyspaces whose keys and values are Rust types.
-//!
-//! Describe a map with a [`MapDef`], and open it with [`DB::map`](crate::Engine::map) or
-//! [`AsyncDb::map`](crate::AsyncDb::map). Keys implement [`Key`], whose encoding preserves their order, and a [`Codec`]
-//! encodes the values. Batches, snapshots and transactions reach a map through their own `map` methods, which return a
-//! [`MapView`]. A [`MapBuilder`] migrates a map to another version and declares its [indexes](Index), and
-//! [`DB::upgrade`](crate::Engine::upgrade) does that for several maps at once.
-//!
-//! # Codecs
-//! A value comes back whole, or the write or read fails. Your own [`Codec`] or [`Key`] is responsible for that itself.
-//!
-//! | Codec | Takes | Checks |
-//! |---|---|---|
-//! | [`Plain`] | any [`Key`] type | the type, when the map is opened |
-//! | `Postcard` | serde types that derive `Schema` | the schema, when the map is opened |
-//! | `Json` | serde types | that no field is lost, at each write and read |
-//! | [`Verified`] around one of them | types with `PartialEq` | also that each written value reads back equal |
-//! | `Unchecked` around `Json` or `Postcard` | serde types | nothing |
+//! Typed maps: keyspaces whose keys and values are Rust types. The module `aidb::typed` has the overview.
 
 mod builder;
 mod catalog;
 mod codec;
 mod context;
-pub(crate) mod external;
-#[doc(hidden)]
+pub mod external;
 pub mod format;
 mod index;
 mod iter;
@@ -32,8 +14,8 @@ mod key;
 #[cfg(test)]
 mod key_tests;
 mod layout;
-pub(crate) mod map;
-pub(crate) mod message;
+pub mod map;
+pub mod message;
 #[cfg(test)]
 mod migrate_tests;
 mod open;
@@ -50,11 +32,11 @@ mod scoped;
 mod sequence;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod serializer;
-pub(crate) mod shape;
+pub mod shape;
 mod survey;
 #[cfg(test)]
 mod tests;
-pub(crate) mod transfer;
+pub mod transfer;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod unchecked;
 mod upgrade;
@@ -92,7 +74,7 @@ pub(crate) use codec::{decode_entry, decode_key, decode_value};
 pub(crate) use context::MapContext;
 pub(crate) use index::{IndexCursor, IndexSet, IndexSpec, RowBounds, decode_indexed, entry_position};
 pub(crate) use open::MapRequest;
-pub(crate) use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};
+pub use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};
 pub(crate) use row_writer::{RowWriter, row_bounds};
 pub(crate) use upgrade::{AssembleMaps, MapRequests};
 pub(crate) use watch_event::EventDecoder;

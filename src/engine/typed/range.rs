@@ -31,22 +31,24 @@ macro_rules! key_ranges {
 key_ranges!(Range<Q>, RangeFrom<Q>, RangeInclusive<Q>, RangeTo<Q>, RangeToInclusive<Q>, (Bound<Q>, Bound<Q>));
 
 /// Returns the encoded range of the keys that start with `prefix`.
-pub(crate) fn prefix_range<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> OwnedRange {
+pub fn prefix_range<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> OwnedRange {
     Bounds::from_prefix(encode_prefix(prefix).as_ref()).into_range()
 }
 
-pub(crate) fn encode_prefix<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> KeyWriter {
+/// Encodes the leading fields of a key.
+pub fn encode_prefix<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> KeyWriter {
     let mut encoded = KeyWriter::default();
     prefix.encode_prefix(&mut encoded);
     encoded
 }
 
-pub(crate) fn encode_prefixes<K, P: KeyPrefix<K>>(range: &impl RangeBounds<P>) -> Bounds {
+/// Returns the bounds of all keys whose leading fields are in `range`.
+pub fn encode_prefixes<K, P: KeyPrefix<K>>(range: &impl RangeBounds<P>) -> Bounds {
     between_prefixes((range.start_bound().map(encode_prefix), range.end_bound().map(encode_prefix)))
 }
 
 /// Returns the range in which each bound includes or excludes all the keys that start with it.
-pub(crate) fn between_prefixes((start, end): (Bound<KeyWriter>, Bound<KeyWriter>)) -> Bounds {
+pub fn between_prefixes((start, end): (Bound<KeyWriter>, Bound<KeyWriter>)) -> Bounds {
     let after = |prefix: KeyWriter| Bounds::from_prefix(prefix.as_ref()).high;
     let high = match end {
         Bound::Included(prefix) => after(prefix),

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `planted` | the planted bugs |
 //! | `model`, `registry` | store keys, records, slots, numbers and errors; the command table |
-//! | `store` | an ordered key-value store, re-exported from `aidb-store` |
+//! | `store` | an ordered key-value store, re-exported from `aidb-engine` |
 //! | `db` | type-independent database logic: locks, batches, counters, epochs and expiry |
 //! | `types` | strings, lists and the other types, each with its format and its commands |
 //! | `keyspace` | the commands on keys of any type |
@@ -19,37 +19,31 @@
 
 pub mod db;
 mod keyspace;
-pub(crate) mod model;
+pub mod model;
 mod planted;
 pub mod registry;
-pub(crate) mod repair;
+pub mod repair;
 mod transfer;
 mod types;
 
-pub use aidb_store::store;
+pub use aidb_engine::store;
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
 pub use model::failure::Failure;
-#[doc(hidden)]
 pub use model::module_settings;
-#[doc(hidden)]
 pub use model::refusals;
-#[doc(hidden)]
 pub use model::request_memory;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use planted::{FOLLOW_PLANTED_BUGS, HANDLER_PLANTED_BUGS, HAS_HANDLER_BUGS, PLANTED_BUGS, STEP_PLANTED_BUGS};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;
 pub use transfer::{append_only, dump, replica};
-#[cfg(feature = "json")]
-#[doc(hidden)]
 pub use types::json;
-#[doc(hidden)]
 pub use types::packed;
 pub use types::{bloom, hyperloglog, list, member_table, modules, stream, string, zset};
 
-use crate::base::Result;
-use crate::env::Env;
 use crate::resp::Encoder;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use registry::{Registry, Spec};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
@@ -142,7 +136,7 @@ impl db::DatabaseSnapshot {
 }
 
 /// Returns the release requirement that a feature key records. Fails if this binary does not support the feature.
-pub(crate) fn need_of_key(key: &[u8]) -> Result<Option<crate::base::release::Need<'static>>> {
+pub fn need_of_key(key: &[u8]) -> Result<Option<aidb_engine::base::release::Need<'static>>> {
     db::features::need_of_key(key, types::upkeep_of)
 }
 

@@ -56,7 +56,6 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
 pub const HAS_HANDLER_BUGS: bool = cfg!(any(test, debug_assertions));
 
 /// Like [`HANDLER_PLANTED_BUGS`], for commands that write in steps. Simulator scenarios detect them.
-#[doc(hidden)]
 pub const STEP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_step_in_live_set", "a large removal writes its steps to the sorted set that readers see"),
     ("cmd_step_marker_kept", "the commit keeps the marker of its steps, so maintenance deletes the result"),

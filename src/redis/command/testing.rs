@@ -1,15 +1,14 @@
 //! Test helpers: a store that counts accesses and injects faults, and functions that run requests.
 
-use crate::base::key::ValueKind;
-use crate::base::{Error, Result};
 use crate::command::db::{Batch, Context, Databases, Executed, Plan};
 use crate::command::registry::{Registered, Registry};
 use crate::command::store::{MemoryStore, Position, Store, Walk};
 use crate::command::{COMMANDS, CommandFn};
-use crate::env::{Mutex, StdEnv};
-use crate::lsm::{Value, WriteBatch};
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Mutex, StdEnv};
+use aidb_engine::lsm::{Value, WriteBatch};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 

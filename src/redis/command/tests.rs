@@ -6,10 +6,10 @@ use crate::command::db::{Batch, Context, Databases, Executed, Maintained, Plan};
 use crate::command::model::format::{Encoding, Zone};
 use crate::command::store::{EngineStore, MemoryStore, Store};
 use crate::command::testing::{TestStore, called, execute, split};
-use crate::env::StdEnv;
-use crate::lsm::{Engine, Options};
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::{Engine, Options};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,7 +20,6 @@ mod change_counts;
 mod concurrency;
 mod disk_eviction;
 mod edge_cases;
-#[cfg(feature = "json")]
 mod error_kinds;
 mod events;
 mod footprint;
@@ -30,7 +29,6 @@ mod large_values;
 mod logged;
 mod long_members;
 mod maxmemory;
-#[cfg(feature = "json")]
 mod modules;
 mod name_index;
 mod nearly_full;
@@ -687,7 +685,7 @@ fn orphaned_index_entries_do_not_stop_expiry() {
     for number in 0..20 {
         client.run_all(&format!("SET s{number} v PX 10;HSET h{number} f v;HPEXPIRE h{number} 10 FIELDS 1 f"));
     }
-    let mut orphans = crate::lsm::WriteBatch::new();
+    let mut orphans = aidb_engine::lsm::WriteBatch::new();
     for entry in [raw_keys(Zone::Expiry), raw_keys(Zone::Fields)].concat() {
         orphans.put(entry, []);
     }

@@ -1,6 +1,6 @@
 //! Reads and writes Redis persistence files: snapshots (RDB) and command logs (AOF).
 //!
-//! This layer sits below `command` and consists only of codecs over bytes and the [`Env`](crate::env::Env) trait. It
+//! This layer sits below `command` and consists only of codecs over bytes and the [`Env`](aidb_engine::env::Env) trait. It
 //! streams file contents to a database without knowing how the server stores its data.
 //!
 //! A file is loaded completely or not at all. Errors name the file and the offset.
@@ -12,7 +12,6 @@
 //! | [`append_only`] | command logs |
 
 pub mod append_only;
-mod config;
 pub mod rdb;
 pub mod value;
 
@@ -27,7 +26,3 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("rdb_dir_not_synced", "a snapshot is reported saved before its rename is durable"),
     ("rdb_named_before_sync", "a snapshot replaces the previous one before it is durable"),
 ];
-
-pub use append_only::{AofSyncPolicy, AofWriter, load_aof};
-pub use config::PersistenceConfig;
-pub use rdb::{DatabaseData, load_rdb, save_rdb};

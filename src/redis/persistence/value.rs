@@ -13,7 +13,7 @@
 //! | stream | `Entry` for each entry, `Stream`, then for each group `Group`, the `Pending` of no consumer, and its `Consumer`s, each followed by its `Pending` |
 
 use super::rdb::module::{Field, ModuleHead};
-use crate::base::Error;
+use aidb_engine::base::Error;
 
 /// The type of a value.
 #[expect(missing_docs, reason = "each is the type of that name")]
@@ -153,9 +153,8 @@ pub struct KeyUse {
 /// Receives a snapshot's contents in file order. They should only take effect if the whole snapshot is accepted.
 pub trait Content {
     /// Reports that the reader is skipping `what`, which has no equivalent here.
-    #[doc(hidden)]
     fn omitted(&mut self, what: &str) -> PieceResult {
-        aidb_engine::internal::logging::warn!("skipping {what}");
+        aidb_engine::base::logging::warn!("skipping {what}");
         Ok(())
     }
 
@@ -191,17 +190,14 @@ pub trait Content {
     /// Receives a piece of the current key's value. A collection with no pieces is empty, so its key does not exist.
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult;
     /// Returns whether a long string should arrive in several pieces. By default it is read whole.
-    #[doc(hidden)]
     fn streams_strings(&self) -> bool {
         false
     }
     /// Starts a key with a Redis module type. Rejected by default.
-    #[doc(hidden)]
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
         Err(head.refusal())
     }
     /// Receives the next field in the current module value.
-    #[doc(hidden)]
     fn module_field(&mut self, _: Field<'_>) -> PieceResult {
         Ok(())
     }

@@ -27,12 +27,11 @@
 //! cannot hold a few segments. Opening it reads the entire backlog.
 
 use super::{History, ReplicationId};
-use crate::base::coding::{get_u64, put_u64};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env};
-use crate::log::format::FrameKind;
-use crate::log::{Append, Frame, Log, LogOptions, Lsn};
-use aidb_engine::internal::LogExt;
+use aidb_engine::base::coding::{get_u64, put_u64};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::log::format::FrameKind;
+use aidb_engine::log::{Append, Frame, Log, LogOptions, Lsn};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
@@ -431,7 +430,7 @@ impl<E: Env> DiskReader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     const ID: ReplicationId = ReplicationId([1; 20]);
 
@@ -472,7 +471,7 @@ mod tests {
     fn a_backlog_starts_over_once_its_encryption_key_is_retired() {
         let dir = tempfile::tempdir().unwrap();
         for (key, offset) in [(1, 10), (2, 13)] {
-            let keys = crate::KeyRing::new(key, [(key, [key as u8; 32])]).ok();
+            let keys = aidb_engine::KeyRing::new(key, [(key, [key as u8; 32])]).ok();
             let options = LogOptions { keys, ..LogOptions::default() };
             let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
             backlog.resume_at(offset).unwrap();
@@ -485,7 +484,7 @@ mod tests {
     fn bytes_under_an_old_key_are_served_until_they_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
         for (key, offset) in [(0, 10), (1, 13), (2, 16)] {
-            let keys = crate::KeyRing::new(key, [(1, [1; 32]), (2, [2; 32])]).ok();
+            let keys = aidb_engine::KeyRing::new(key, [(1, [1; 32]), (2, [2; 32])]).ok();
             let options = LogOptions { keys, ..LogOptions::default() };
             let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
             backlog.resume_at(offset).unwrap();

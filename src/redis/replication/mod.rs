@@ -18,7 +18,6 @@ mod backlog;
 pub mod disk;
 pub mod framing;
 pub mod position;
-#[doc(hidden)]
 pub mod psync;
 pub mod stream;
 

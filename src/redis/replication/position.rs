@@ -21,7 +21,7 @@
 //! previous one that ends at or after `n`. **Checked by** `previous_id_ends_where_next_begins` and
 //! `resume_needs_a_known_id`.
 
-use crate::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 use std::fmt;
 
 /// The epoch reserved for replication records. It is never assigned to a database.

@@ -56,7 +56,6 @@ pub struct Greeting {
 /// What a master reports about the past of its snapshot, so that a replica can tell whether that contains its own
 /// data. Only `aikv` reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Ancestry {
     /// The streams that the snapshot contains, each up to its end.
     pub former: Vec<FormerId>,
@@ -150,13 +149,11 @@ impl Handshake {
     }
 
     /// Returns whether the master has reported corrupt files, which may abort a full resync.
-    #[doc(hidden)]
     pub fn is_damaged(&self) -> bool {
         self.is_damaged
     }
 
     /// Returns what the master has reported about the past of its snapshot.
-    #[doc(hidden)]
     pub fn ancestry(&self) -> &Ancestry {
         &self.ancestry
     }
@@ -172,7 +169,7 @@ impl Handshake {
     }
 
     /// Returns whether the handshake has failed for lack of a password or permission, so that `PSYNC` has not run.
-    pub(crate) fn is_denied(&self) -> bool {
+    pub fn is_denied(&self) -> bool {
         self.is_denied
     }
 

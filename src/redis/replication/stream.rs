@@ -31,10 +31,10 @@ use super::backlog::Backlog;
 use super::disk::DiskBacklog;
 use super::framing::{StreamCommand, put_commands};
 use super::{History, ReplicationId, StreamPosition};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
-use crate::planted;
-use aidb_engine::internal::{SortedMap, logging};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_engine::planted;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -284,7 +284,6 @@ impl<E: Env> Stream<E> {
     }
 
     /// Returns whether any bytes are being withheld from replicas until the next sync.
-    #[doc(hidden)]
     pub fn awaits_sync(&self) -> bool {
         let inner = self.inner.lock();
         inner.visible() < inner.position.offset
@@ -656,7 +655,6 @@ impl<E: Env> Reader<E> {
 
     /// Returns a function that reports whether this reader is still attached. Once it is not, its offsets are
     /// meaningless.
-    #[doc(hidden)]
     pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
         let stream = self.stream.clone();
         let reader_id = self.reader_id;
@@ -678,9 +676,9 @@ impl<E: Env> Drop for Reader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
-    use crate::log::LogOptions;
-    use crate::log::test_env::TestEnv;
+    use aidb_engine::env::StdEnv;
+    use aidb_engine::log::LogOptions;
+    use aidb_engine::log::test_env::TestEnv;
 
     fn in_memory_stream() -> Arc<Stream<StdEnv>> {
         let stream = Arc::new(Stream::new(|_| false));

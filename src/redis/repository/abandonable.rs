@@ -7,9 +7,9 @@
 //! **Invariant:** an abandoned backup releases its snapshots, whatever its target does. **Checked by**
 //! `a_hanging_upload_is_abandoned`.
 
-use crate::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
-use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_engine::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::any::Any;
 use std::fmt;
 use std::ops::Range;
@@ -156,8 +156,8 @@ impl<E: Env> fmt::Debug for Abandonable<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::aof::archive::location;
-    use crate::env::StdEnv;
+    use aidb_engine::aof::archive::location;
+    use aidb_engine::env::StdEnv;
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
     use std::sync::mpsc;
 

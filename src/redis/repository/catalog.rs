@@ -6,9 +6,8 @@
 
 use super::format::{BackupManifest, DAMAGED, Fingerprint, PieceId, StoredPiece, WRITER};
 use super::{Repository, is_lost};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An entry in the backup catalog.

@@ -14,15 +14,16 @@ use super::Repository;
 use super::abandonable::Abandonable;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, Claim, PieceId, StoredPiece, manifest_key};
-use crate::aof::archive::PutOutcome;
-use crate::base::{Error, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{RemoteKeys, save_to_sink};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::log::sealed::format::seal;
-use crate::lsm::Engine;
-use crate::planted;
-use aidb_engine::internal::{EngineExt, ErrorExt, ExportGuard, PinnedFile, PinnedFiles};
+use aidb_engine::aof::archive::PutOutcome;
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
+use aidb_engine::log::sealed::format::seal;
+use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::ops::pinned::{PinnedFile, PinnedFiles};
+use aidb_engine::planted;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -116,7 +117,7 @@ impl<E: Env> Repository<E> {
 
     /// Like [`create_with`](Self::create_with), but releases `source` and fails once `is_abandoned` returns true, even
     /// if a request to the target hangs.
-    pub(crate) fn create_unless_abandoned(
+    pub fn create_unless_abandoned(
         &self,
         source: BackupSource<'_, E>,
         context: BackupContext,

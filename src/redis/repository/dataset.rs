@@ -20,10 +20,10 @@
 //!
 //! Readers ignore fields that they do not know. The file is replaced atomically, so it is never torn.
 
-use crate::base::{Error, Result};
-use crate::env::{Env, read_file, write_file_atomic};
 use crate::persistence::append_only::load::LogEnd;
 use crate::replication::ReplicationId;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, read_file, write_file_atomic};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;

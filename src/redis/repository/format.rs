@@ -24,7 +24,7 @@
 //! | 8 | origin: the server's or cluster's random ID. A restore preserves the high 32 bits |
 //! | v, v | backup number; creation time in milliseconds since 1970 |
 //! | v, v | approximate key count; number of databases |
-//! | 1 | 1 if the users and each piece of the RDB file are [encrypted](crate::log::sealed::format), else 0 |
+//! | 1 | 1 if the users and each piece of the RDB file are [encrypted](aidb_engine::log::sealed::format), else 0 |
 //! | slice | users, in ACL file format |
 //! | list | engine files, each a name (slice) and a list of pieces |
 //! | list | engine stores, each a key prefix (slice) and a sequence number (v) |
@@ -39,11 +39,11 @@
 //!
 //! For example, if the piece above is 5 bytes long, its encoding starts with `07 ab00000000000000 8280808010 05`.
 
-use crate::base::checksum::crc32;
-use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
-use crate::base::key::SeqNum;
 use crate::command::model::number::counted;
 use crate::command::store::EngineSlice;
+use aidb_engine::base::checksum::crc32;
+use aidb_engine::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
+use aidb_engine::base::key::SeqNum;
 use std::collections::BTreeMap;
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_128;

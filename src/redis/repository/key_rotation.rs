@@ -22,14 +22,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::saved_history::PASSWORD_HISTORY_FILE;
-use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
-use crate::log::KeyRing;
-use crate::log::format::{HEADER_BYTES, SegmentHeader};
-use crate::log::sealed::format::{seal, unseal};
-use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::replication::disk::remove_files;
-use aidb_engine::internal::LOST_DIR;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{DirEntry, Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
+use aidb_engine::log::KeyRing;
+use aidb_engine::log::format::{HEADER_BYTES, SegmentHeader};
+use aidb_engine::log::sealed::format::{seal, unseal};
+use aidb_engine::lsm::file_names::LOST_DIR;
+use aidb_engine::lsm::set_aside::DAMAGED_DIR;
 
 /// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
 /// Only the operator deletes it, because a start with a password does not prove that the next one will have one.

@@ -9,9 +9,8 @@
 
 use super::format::{CLAIMS, Claim, PieceId, manifest_key};
 use super::{Repository, complete};
-use crate::base::{Error, Result};
-use crate::env::Env;
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl<E: Env> Repository<E> {

@@ -7,7 +7,7 @@
 //! - the ACL users.
 //!
 //! Files are split into chunks called *pieces*, each stored as one object. Backups are incremental: the pieces of
-//! unchanged tables are shared with the previous backup. The engine's own [backups](crate::backup) are incremental too,
+//! unchanged tables are shared with the previous backup. The engine's own [backups](aidb_engine::backup) are incremental too,
 //! but need renames and locks, which object stores lack.
 //!
 //! **Invariants:**
@@ -38,15 +38,15 @@
 mod abandonable;
 mod catalog;
 mod create;
-pub(crate) mod dataset;
+pub mod dataset;
 pub mod format;
-pub(crate) mod key_rotation;
+pub mod key_rotation;
 mod leftovers;
 mod purge;
 mod read;
 pub mod restore;
 mod retention;
-pub(crate) mod saved_history;
+pub mod saved_history;
 mod scrub;
 #[cfg(test)]
 mod tests;
@@ -56,10 +56,10 @@ pub use create::{BackupContext, BackupSource, CreatedBackup};
 pub use read::OpenBackup;
 pub use retention::{Periods, Retention};
 
-use crate::aof::archive::{ArchiveStorage, ObjectInfo, location};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env};
-use crate::log::KeyRing;
+use aidb_engine::aof::archive::{ArchiveStorage, ObjectInfo, location};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::log::KeyRing;
 use format::{BackupManifest, MANIFEST_BYTES_MAX, MANIFESTS, PIECES, PieceId, manifest_key, manifest_number};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// The marker file for a restore in progress. The engine also refuses to open a directory that contains it.
-pub const INCOMPLETE: &str = aidb_engine::internal::INCOMPLETE;
+pub const INCOMPLETE: &str = aidb_engine::lsm::file_names::INCOMPLETE;
 
 /// A set of incremental backups in a directory or bucket. All methods block.
 #[derive(Clone)]
@@ -118,7 +118,6 @@ impl<E: Env> Repository<E> {
     }
 
     /// Makes the listed backups durable. A process may have crashed before syncing the last one's directory entry.
-    #[doc(hidden)]
     pub fn sync_manifests(&self) -> Result<()> {
         if self.is_remote() {
             return Ok(());
@@ -148,7 +147,7 @@ impl<E: Env> Repository<E> {
     /// Reads the manifest of backup `number`, or of the newest backup if `None`. No encryption keys are needed.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup. Also fails on a corrupt manifest or a
+    /// [`NotFound`](aidb_engine::ErrorKind::NotFound) if there is no such backup. Also fails on a corrupt manifest or a
     /// storage error.
     pub fn manifest(&self, number: Option<u64>) -> Result<BackupManifest> {
         let missing = |what: &str| Error::not_found(format_args!("there is no backup{what} in {}", self.location));

@@ -6,11 +6,10 @@
 
 use super::format::{DAMAGED, manifest_key};
 use super::{Repository, Retention, complete};
-use crate::aof::archive::ArchiveStorage;
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::planted;
-use aidb_engine::internal::logging;
+use aidb_engine::aof::archive::ArchiveStorage;
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::collections::BTreeSet;
 
 /// Number of consecutive failed deletes after which the remaining objects of that kind are skipped.

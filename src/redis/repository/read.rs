@@ -7,17 +7,17 @@
 use super::Repository;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, DAMAGED, PieceId, StoredPiece, manifest_key};
-use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{Loaded, export_all, load_from};
 use crate::command::{Context, Databases};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
-use crate::log::sealed::format::unseal;
-use crate::lsm::{Compression, Engine, MEMORY_BYTES_MIN, Options};
 use crate::persistence::rdb::module::ModuleHead;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceResult};
-use aidb_store::internal::SliceStore;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode};
+use aidb_engine::log::sealed::format::unseal;
+use aidb_engine::lsm::{Compression, Engine, MEMORY_BYTES_MIN, Options};
+use aidb_engine::store::engine::SliceStore;
 use std::cell::RefCell;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -62,7 +62,6 @@ impl<E: Env> Repository<E> {
 
 impl<E: Env> OpenBackup<E> {
     /// Makes a restore use a server's compression and stay within its `maxmemory`, where 0 means no limit.
-    #[doc(hidden)]
     pub fn configure(&mut self, compression: Compression, memory_bytes: u64) {
         // One engine reads the backup while another writes the data.
         let share = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN);

@@ -10,13 +10,13 @@
 use super::dataset::DATASET_FILE;
 use super::read::Progress;
 use super::{INCOMPLETE, OpenBackup};
-use crate::base::release::Release;
-use crate::base::{Error, Result};
 use crate::command::dump::Loaded;
 use crate::command::{Context, Databases, EngineStore};
-use crate::env::{DirEntry, Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
-use crate::lsm::{Engine, Options};
-use aidb_engine::internal::is_of_engine;
+use aidb_engine::base::release::Release;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{DirEntry, Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
+use aidb_engine::lsm::file_names::is_of_engine;
+use aidb_engine::lsm::{Engine, Options};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -7,11 +7,11 @@
 use super::Repository;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, DAMAGED, Fingerprint, PIECE_BYTES_MAX, PieceId, StoredPiece};
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::log::LogError;
-use crate::planted;
-use aidb_engine::internal::{insist, logging};
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::Env;
+use aidb_engine::env::disk::insist;
+use aidb_engine::log::LogError;
+use aidb_engine::planted;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Six days, so that daily backups scrub every piece within a week.

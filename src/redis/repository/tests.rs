@@ -1,14 +1,13 @@
 //! Tests the sharing of pieces (file chunks), corruption, concurrent writers, and a crash at every write.
 
 use super::*;
-use crate::aof::archive::{ObjectSource, PutOutcome};
-use crate::command::find_command;
 use crate::command::store::Store;
-use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan, dump};
-use crate::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};
-use crate::log::test_env::TestEnv;
-use crate::lsm::{Engine, Options};
+use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan, dump, find_command};
 use crate::resp::{Encoder, Protocol};
+use aidb_engine::aof::archive::{ObjectSource, PutOutcome};
+use aidb_engine::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::{Engine, Options};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -411,7 +410,7 @@ fn settings_follow_the_other_fields_in_version_2() {
 fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
     const DATA_BYTES: u64 = 2 << 20;
     let env = TestEnv::below();
-    let options = Options { compression: crate::Compression::None, ..Options::default() };
+    let options = Options { compression: aidb_engine::Compression::None, ..Options::default() };
     let engine = Engine::open_in(env.clone(), "/data", options).unwrap();
     let databases = Databases::<TestEnv>::open(Arc::new(EngineStore::new(engine.clone())), 2).unwrap();
     databases.protect_reserve_of(&engine);

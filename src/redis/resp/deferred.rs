@@ -7,7 +7,7 @@
 //! `deferred_parts_follow_their_replies`.
 
 use super::{Encoder, Protocol};
-use crate::base::Result;
+use aidb_engine::base::Result;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
@@ -39,7 +39,6 @@ pub struct ReplyStream {
     deferred: VecDeque<DeferredPart>,
 }
 
-#[doc(hidden)]
 impl Encoder {
     /// Lets commands defer parts of their replies. The caller must then check [`has_deferred`](Self::has_deferred)
     /// before it sends the buffer.

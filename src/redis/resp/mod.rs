@@ -13,7 +13,6 @@ mod encoder;
 mod inline;
 mod parser;
 
-#[doc(hidden)]
 pub use deferred::ReplyStream;
 pub use encoder::{Encoder, Protocol, decimal, spell};
 pub use parser::{Args, Limits, Parser, ProtocolError, requests_of};

@@ -189,7 +189,6 @@ impl Parser {
     }
 
     /// Returns the length of the first `count` complete requests.
-    #[doc(hidden)]
     #[inline]
     pub fn bytes_before(&self, count: usize) -> usize {
         if count == 0 { 0 } else { self.ends[count - 1].1 as usize }
@@ -228,7 +227,6 @@ impl Parser {
     }
 
     /// Returns the total bytes and the number of arguments of the complete requests.
-    #[doc(hidden)]
     #[inline]
     pub fn complete_size(&self) -> (usize, usize) {
         (self.consumable, self.ends.last().map_or(0, |(args, _)| *args as usize))

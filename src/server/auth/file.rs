@@ -5,16 +5,16 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::log::sealed::format::unseal;
-use crate::server::config::external::keys;
-use crate::server::config::file::{plain, replace_file, source};
-use crate::server::config::{Config, setting};
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::table::CommandTable;
-use crate::server::user::DEFAULT;
-use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
-use aidb_command::internal::is_sealed;
+use crate::config::external::keys;
+use crate::config::file::{plain, replace_file, source};
+use crate::config::{Config, setting};
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::HostEnv;
+use crate::table::CommandTable;
+use crate::user::DEFAULT;
+use crate::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
+use aidb_engine::log::sealed::format::unseal;
+use aidb_redis::repository::key_rotation::is_sealed;
 
 /// The reply to `ACL LOAD` and `ACL SAVE` when no ACL file is configured.
 const NO_ACL_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
@@ -142,7 +142,7 @@ pub(crate) fn with_users(config: &Config, users: &UserSet) -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::commands::COMMANDS;
+    use crate::commands::COMMANDS;
 
     #[test]
     fn an_acl_file_loads_atomically() {

@@ -12,12 +12,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::env::{Disk, Env, read_file};
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::host::HostEnv;
-use crate::server::user::hash;
-use aidb_command::internal::saved_history_format::{Digest, Owner, PasswordRecord};
-use aidb_command::internal::{PASSWORD_HISTORY_FILE, is_sealed};
+use crate::config::{Config, EngineKind, setting};
+use crate::host::HostEnv;
+use crate::user::hash;
+use aidb_engine::env::{Disk, Env, read_file};
+use aidb_redis::repository::key_rotation::is_sealed;
+use aidb_redis::repository::saved_history::PASSWORD_HISTORY_FILE;
+use aidb_redis::repository::saved_history::format::{Digest, Owner, PasswordRecord};
 
 /// The number of an owner's properties that may change between two starts.
 const DISTANCE_MAX: usize = 1;

@@ -9,18 +9,18 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use super::history_location::{Location, locate, owner_of, relocate, stores_rules};
-use crate::env::{Disk, Env, read_file, write_file_atomic};
-use crate::log::KeyRing;
-use crate::log::sealed::format::{seal, unseal};
-use crate::repository::restore::SETTINGS_FILE;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::user::history::{Configured, Conflict, PasswordHistory, Previous};
-use crate::server::user::set::{UserSet, with_default};
-use crate::server::user::{DEFAULT, Hash, User};
-use aidb_command::internal::RESTORED_USERS_FILE;
-use aidb_command::internal::saved_history_format::{Owner, PasswordRecord};
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::user::history::{Configured, Conflict, PasswordHistory, Previous};
+use crate::user::set::{UserSet, with_default};
+use crate::user::{DEFAULT, Hash, User};
+use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
+use aidb_engine::log::KeyRing;
+use aidb_engine::log::sealed::format::{seal, unseal};
+use aidb_redis::repository::key_rotation::RESTORED_USERS_FILE;
+use aidb_redis::repository::restore::SETTINGS_FILE;
+use aidb_redis::repository::saved_history::format::{Owner, PasswordRecord};
 
 /// A server's password history and its file. The default value records nothing.
 #[derive(Default)]
@@ -58,7 +58,8 @@ pub(crate) fn resume(previous: Previous, config: &Config, users: &mut UserSet) -
 
 /// Warns that the stored rules still have a replaced password, if a downgrade would accept it again.
 fn warn_of_downgrade(config: &Config) {
-    let may_downgrade = config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
+    let may_downgrade =
+        config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= aidb_engine::Release::V0_4_0);
     if may_downgrade && !config.is_in_cluster() && !config.is_external(setting::REQUIREPASS.parameter) {
         let command = if super::file::path_of(config).is_some() { "ACL SAVE" } else { "CONFIG REWRITE" };
         tracing::warn!(

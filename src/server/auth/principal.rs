@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use super::log::{Context, Event, Reason};
 use super::users::Users;
-use crate::command::db::Rights;
-use crate::command::refusals;
-use crate::command::registry::{NO_AUTH, Spec};
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::Client;
-use crate::server::host::HostEnv;
-use crate::server::user::User;
-use crate::server::user::rules::RuleContext;
-use crate::server::user::selector::Denial;
-use crate::server::user::set::UserSet;
+use crate::clients::Client;
+use crate::host::HostEnv;
+use crate::user::User;
+use crate::user::rules::RuleContext;
+use crate::user::selector::Denial;
+use crate::user::set::UserSet;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::Rights;
+use aidb_redis::command::refusals;
+use aidb_redis::command::registry::{NO_AUTH, Spec};
 
 /// A client's access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

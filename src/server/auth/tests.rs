@@ -1,11 +1,11 @@
 //! Tests ACL rule parsing and formatting, permission checks, and the access control invariants with their planted bugs.
 
-use crate::env::plant;
-use crate::server::commands::COMMANDS;
-use crate::server::config::Config;
-use crate::server::session::tests::{Talk, server};
-use crate::server::user::User;
-use crate::server::user::selector::Denial;
+use crate::commands::COMMANDS;
+use crate::config::Config;
+use crate::session::tests::{Talk, server};
+use crate::user::User;
+use crate::user::selector::Denial;
+use aidb_engine::env::plant;
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
@@ -147,7 +147,7 @@ fn assert_detects(bugs: &[&'static str], scenario: fn() -> bool) {
 }
 
 /// Logs a client in as the new user `u` with `rules`.
-fn log_in(server: &std::sync::Arc<crate::server::Server>, admin: &mut Talk, rules: &str) -> Talk {
+fn log_in(server: &std::sync::Arc<crate::Server>, admin: &mut Talk, rules: &str) -> Talk {
     assert_eq!(admin.say(&format!("ACL SETUSER u on nopass {rules}")), "+OK ");
     let mut client = Talk::begin(server);
     assert_eq!(client.say("AUTH u x"), "+OK ");
@@ -251,7 +251,7 @@ async fn sessions_track_user_identity() {
 fn snapshots_detect_a_recreated_user() {
     use super::users::{Users, UsersSnapshot};
 
-    let users = Users::new(&crate::server::commands::COMMANDS, crate::server::user::set::default_alone(""));
+    let users = Users::new(&crate::commands::COMMANDS, crate::user::set::default_alone(""));
     let before_creation = UsersSnapshot::take(&users);
     assert!(users.set(b"ada", &[b"on"]).is_ok());
     let after_creation = UsersSnapshot::take(&users);

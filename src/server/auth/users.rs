@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::log::AclLog;
 use super::password_history::HistoryFile;
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::state_charge::ServerCharge;
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::table::CommandTable;
-use crate::server::user::rules::{Refusal, RuleContext};
-use crate::server::user::set::UserSet;
-use crate::server::user::{DEFAULT, User};
+use crate::clients::state_charge::ServerCharge;
+use crate::error::ServerError;
+use crate::host::{HostEnv, Mutex};
+use crate::table::CommandTable;
+use crate::user::rules::{Refusal, RuleContext};
+use crate::user::set::UserSet;
+use crate::user::{DEFAULT, User};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
 
 /// The current user set and its generation counter.
 #[derive(Debug)]

@@ -9,14 +9,14 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::write_file;
-use crate::env::{Env, read_file};
-use crate::planted;
-use crate::repository::Repository;
-use crate::repository::format::BackupManifest;
-use crate::server::cluster::Cluster;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::cluster::Cluster;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use aidb_engine::env::{Env, read_file};
+use aidb_engine::planted;
+use aidb_redis::repository::Repository;
+use aidb_redis::repository::format::BackupManifest;
 
 const NAME: &str = "backup-last";
 

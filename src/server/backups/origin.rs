@@ -10,12 +10,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::write_file;
-use crate::env::{Env, read_file};
-use crate::repository::Repository;
-use crate::repository::format::BackupManifest;
-use crate::repository::restore::ORIGIN_FILE;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use aidb_engine::env::{Env, read_file};
+use aidb_redis::repository::Repository;
+use aidb_redis::repository::format::BackupManifest;
+use aidb_redis::repository::restore::ORIGIN_FILE;
 
 /// A data directory's origin ID and latest backup timestamps.
 pub(super) struct Origin {

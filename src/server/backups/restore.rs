@@ -18,28 +18,28 @@ use std::sync::Arc;
 use super::last::LastBackup;
 use super::origin::Origin;
 use super::write_file;
-use crate::command::dump::Loaded;
-use crate::env::{Disk, Env, read_file};
-use crate::log::sealed::format::seal;
-use crate::planted;
-use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine};
-use crate::repository::{INCOMPLETE, OpenBackup, Repository};
-use crate::server::auth;
-use crate::server::cluster::Cluster;
-use crate::server::config::external::keys;
-use crate::server::config::password_sources::SavedHistory;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::storage::backend::Backend;
-use crate::server::storage::dataset;
-use crate::server::storage::loading::Loading;
-use crate::server::table::CommandTable;
-use crate::server::user::set::UserSet;
-use crate::server::user::{DEFAULT, Hash};
-use aidb_command::internal::{
-    DatasetRecord, PASSWORD_HISTORY_FILE, RESTORED_USERS_FILE, Storage, is_sealed, split_history,
-};
+use crate::auth;
+use crate::cluster::Cluster;
+use crate::config::external::keys;
+use crate::config::password_sources::SavedHistory;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::storage::backend::Backend;
+use crate::storage::dataset;
+use crate::storage::loading::Loading;
+use crate::table::CommandTable;
+use crate::user::set::UserSet;
+use crate::user::{DEFAULT, Hash};
+use aidb_engine::env::{Disk, Env, read_file};
+use aidb_engine::log::sealed::format::seal;
+use aidb_engine::planted;
+use aidb_redis::command::dump::Loaded;
+use aidb_redis::repository::dataset::{DatasetRecord, Storage};
+use aidb_redis::repository::key_rotation::{RESTORED_USERS_FILE, is_sealed};
+use aidb_redis::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine};
+use aidb_redis::repository::saved_history::{PASSWORD_HISTORY_FILE, split_history};
+use aidb_redis::repository::{INCOMPLETE, OpenBackup, Repository};
 
 /// The name of a backup's ACL file in error messages.
 const BACKUP_USERS: &str = "the users of the backup";
@@ -63,7 +63,7 @@ pub(crate) fn prepare_dir(
 ) -> Result<Config, ServerError> {
     // Every start passes through here before it opens a log.
     if !config.value(setting::MAPPED_WRITES) {
-        crate::env::disable_mapped_writes();
+        aidb_engine::env::disable_mapped_writes();
     }
 
     config.read_passwords(&HostEnv)?;
@@ -91,8 +91,8 @@ pub(crate) fn prepare_dir(
 /// them as the ACL file or may downgrade to a release that reads only plaintext.
 fn restored_users_file(config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
     let is_acl_file = auth::file::path_of(config).is_some_and(|path| path.ends_with(RESTORED_USERS_FILE));
-    let is_plain =
-        is_acl_file || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
+    let is_plain = is_acl_file
+        || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= aidb_engine::Release::V0_4_0);
     let keys = if is_plain { None } else { keys(&HostEnv, &config.key_file)? };
     Ok(seal(&HostEnv, keys.as_ref(), lines.to_vec()))
 }

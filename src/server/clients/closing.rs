@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{Client, Clients, Registration, WAKE_GROUP, call};
-use crate::env::Env;
-use crate::server::host::{Host, HostEnv, Runtime, timeout};
+use crate::host::{Host, HostEnv, Runtime, timeout};
+use aidb_engine::env::Env;
 
 /// How long a closing connection waits for the client to close its side.
 const LINGER_TIME: Duration = Duration::from_secs(2);

@@ -8,9 +8,9 @@
 use std::net::SocketAddr;
 
 use super::{Client, ClientInfo};
-use crate::command::number::parse_integer;
-use crate::env::Mono;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Mono;
+use aidb_redis::command::number::parse_integer;
 
 const SYNTAX: &str = "ERR syntax error";
 /// The client flags that Valkey accepts. This server never sets some of them.

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{Client, Clients, Outbox};
-use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
-use crate::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
-use crate::server::metrics::stats::Counter;
-use aidb_command::internal::is_exhausted;
+use crate::metrics::stats::Counter;
+use aidb_engine::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
+use aidb_redis::command::request_memory::is_exhausted;
+use aidb_redis::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 
 /// An outbox up to this size is not charged.
 const FREE_OUTBOX_BYTES: u64 = 16 << 10;
@@ -114,7 +114,7 @@ impl Client {
         let pool = self.shared.memory.pool();
         if !std::mem::replace(&mut frame.is_charged, true) {
             // Each matching pattern needs its own copy, so even one message can fill the process.
-            if frame.bytes.len() < pool.used() / 8 && is_exhausted(pool) {
+            if frame.bytes.len() < pool.used() / 8 && is_exhausted(pool, 0) {
                 frame.is_charged = false;
                 return false;
             }

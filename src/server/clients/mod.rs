@@ -35,12 +35,12 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use self::memory::{ClientMemory, ClientPool, SharedFrame};
-use crate::base::memory_pool::Reservation;
-use crate::env::{Env, Mono};
-use crate::planted;
-use crate::resp::Protocol;
-use crate::server::config::output_limits::OutputLimit;
-use crate::server::host::{HostEnv, Mutex};
+use crate::config::output_limits::OutputLimit;
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::planted;
+use aidb_redis::resp::Protocol;
 
 /// Session state that is visible to other sessions.
 #[derive(Clone, Debug, Default)]

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::pubsub::{ChannelKind, PubSub};
 use super::tracking::Tracking;
-use crate::command::{Change, Plan};
-use crate::server::config::settings::Settings;
+use crate::config::settings::Settings;
+use aidb_redis::command::{Change, Plan};
 
 /// Dispatches invalidations and keyspace events.
 #[derive(Clone)]

@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::{Client, Clients};
-use crate::env::{Env, Mono};
-use crate::planted;
-use crate::server::host::{HostEnv, Mutex, timeout};
+use crate::host::{HostEnv, Mutex, timeout};
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::planted;
 
 /// Which clients a pause suspends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

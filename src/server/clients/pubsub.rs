@@ -14,9 +14,10 @@ use bytes::Bytes;
 
 use super::Client;
 use super::memory::SharedFrame;
-use crate::command::{self, glob};
-use crate::resp::{Encoder, Protocol};
-use crate::server::host::Mutex;
+use crate::host::Mutex;
+use aidb_redis::command;
+use aidb_redis::command::glob;
+use aidb_redis::resp::{Encoder, Protocol};
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

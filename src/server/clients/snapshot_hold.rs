@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::{Client, Clients, NOT_WAITING, SharedLimits};
-use crate::env::{Env, Mono};
-use crate::server::host::{HostEnv, Latch};
+use crate::host::{HostEnv, Latch};
+use aidb_engine::env::{Env, Mono};
 
 /// Lists a client as holding a snapshot until it is dropped. A client has at most one.
 pub(crate) struct SnapshotHold(Arc<Client>);

@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::{Client, Clients, SharedLimits};
-use crate::base::memory_pool::ProcessMemory;
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::HostEnv;
+use crate::host::HostEnv;
+use aidb_engine::base::memory_pool::ProcessMemory;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// The error reply when a client's charge is refused.
 pub(crate) const TOO_MUCH_STATE: &str = "OOM not enough memory for more subscriptions, watched or awaited keys, \

@@ -11,9 +11,9 @@
 //! **Limits:** the table holds `tracking-table-max-keys` keys, within a quarter of the process's memory limit, and as
 //! many readers as there is room for. Beyond that, keys are evicted and their readers notified as if they had changed.
 
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::HostEnv;
+use crate::host::HostEnv;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use bytes::Bytes;
 
 use super::state_charge::ServerCharge;
 use super::{Client, Clients};
-use crate::command::Plan;
-use crate::resp::{Encoder, Protocol};
-use crate::server::host::Mutex;
+use crate::host::Mutex;
+use aidb_redis::command::Plan;
+use aidb_redis::resp::{Encoder, Protocol};
 
 /// The channel on which RESP2 clients receive invalidations.
 pub(crate) const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -429,7 +429,7 @@ mod tests {
     fn the_table_is_bounded_and_evicted_keys_are_invalidated() {
         let clients = Arc::new(Clients::default());
         let tracking = Tracking::new(clients.clone());
-        let reader = clients.register("p".into(), "l".into(), crate::env::Mono(0), 9).unwrap().client.clone();
+        let reader = clients.register("p".into(), "l".into(), aidb_engine::env::Mono(0), 9).unwrap().client.clone();
         reader.notes(|notes| notes.protocol = Protocol::Resp3);
         tracking.set_keys_max(2);
         tracking.begin(&reader, &TrackingOptions::default());

@@ -2,21 +2,21 @@
 //!
 //! Both modes can use the same directory, so one wrong flag could start an empty server next to existing data. Startup
 //! fails in that case, before anything is modified. If it has both kinds of data, as after `cluster-load`, the
-//! [dataset record](crate::server::storage::dataset) decides.
+//! [dataset record](crate::storage::dataset) decides.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::list;
+use aidb_redis::persistence::append_only::locate::list;
 
 use super::NodeDir;
-use crate::env::{Disk, Env, OpenMode};
-use crate::membership::node_dir::NodeFile;
-use crate::repository::INCOMPLETE;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::storage::dataset::has_keys;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::storage::dataset::has_keys;
+use aidb_consensus::membership::node_dir::NodeFile;
+use aidb_engine::env::{Disk, Env, OpenMode};
+use aidb_redis::repository::INCOMPLETE;
 
 fn exists(path: &Path) -> bool {
     let opened = HostEnv.disk().open(path, OpenMode::Read);
@@ -44,7 +44,8 @@ pub(super) fn is_node(dir: &Path) -> Result<bool, ServerError> {
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let dir = config.data_dir.display();
     let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));
-    let is_incomplete = aidb_command::internal::exists(HostEnv.disk(), &config.data_dir.join(INCOMPLETE));
+    let is_incomplete =
+        aidb_redis::persistence::append_only::locate::exists(HostEnv.disk(), &config.data_dir.join(INCOMPLETE));
     if is_incomplete
         .map_err(|error| failure!("{error}: make the data directory accessible, or choose another --dir"))?
     {
@@ -87,8 +88,8 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Databases, EngineStore};
-    use crate::lsm::{Engine, Options, WriteBatch};
+    use aidb_engine::lsm::{Engine, Options, WriteBatch};
+    use aidb_redis::command::{Databases, EngineStore};
     use std::sync::Arc;
 
     fn config(dir: &Path, node: bool) -> Config {
@@ -127,8 +128,12 @@ mod tests {
         assert!(refused.contains("cluster node data") && refused.contains("--cluster-nodes"), "{refused}");
         assert_eq!(super::check(&config(node.path(), true)), Ok(()));
         HostEnv.disk().create_dir_all(&NodeDir::within(node.path()).0.join(LOG_DIR)).unwrap();
-        crate::env::write_file_atomic(HostEnv.disk(), &NodeDir::within(node.path()).0.join(LOG_DIR).join("1"), b"log")
-            .unwrap();
+        aidb_engine::env::write_file_atomic(
+            HostEnv.disk(),
+            &NodeDir::within(node.path()).0.join(LOG_DIR).join("1"),
+            b"log",
+        )
+        .unwrap();
         for is_node in [false, true] {
             let refused = super::check(&config(&NodeDir::within(node.path()).0, is_node)).unwrap_err().to_string();
             assert!(refused.contains("its parent"), "{refused}");
@@ -142,7 +147,7 @@ mod tests {
     #[test]
     fn files_of_a_server_in_memory_are_its_data() {
         let dir = tempfile::tempdir().unwrap();
-        crate::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        aidb_engine::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
         let refused = check(&config(dir.path(), true)).unwrap_err().to_string();
         assert!(refused.contains("dump.rdb"), "{refused}");
     }

@@ -6,12 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_cluster::internal::{keep_current_leads, request_lead};
-
 use super::Cluster;
-use crate::server::config::setting;
-use crate::server::error::ReplyError;
-use crate::server::host::timeout;
+use crate::config::setting;
+use crate::error::ReplyError;
+use crate::host::timeout;
+use aidb_consensus::raft::GroupId;
 
 /// The requests are repeated for five seconds, as long as a manual failover may take in Redis.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,12 +27,12 @@ impl Cluster {
         let request = async move {
             for _ in 0..REQUESTS_MAX {
                 for group in &groups {
-                    request_lead(&cluster.node, *group);
+                    cluster.node.raft().request_lead(GroupId::at(*group));
                 }
                 let leads_all = || groups.iter().all(|group| cluster.lead(*group).is_some());
                 let is_done = timeout(REQUEST_INTERVAL, cluster.changes.until(leads_all)).await.is_ok();
                 if !cluster.has_one_group() {
-                    keep_current_leads(&cluster.node);
+                    cluster.node.raft().keep_current_leads();
                 }
                 if is_done {
                     return true;

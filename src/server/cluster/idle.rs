@@ -17,12 +17,12 @@ use tokio::sync::mpsc;
 
 use super::Cluster;
 use super::view::{Peer, Report};
-use crate::command::registry::Spec;
-use crate::membership::address::{ListedNode, PORT_OFFSET, random_name};
-use crate::server::config::{Config, setting};
-use crate::server::error::{ReplyError, ServerError};
-use crate::server::host::HostEnv;
-use aidb_command::internal::{BEFORE_JOIN, SpecExt, WHILE_IDLE};
+use crate::config::{Config, setting};
+use crate::error::{ReplyError, ServerError};
+use crate::host::HostEnv;
+use aidb_consensus::membership::address::{ListedNode, PORT_OFFSET, random_name};
+use aidb_redis::command::registry::Spec;
+use aidb_redis::command::registry::tags::{BEFORE_JOIN, WHILE_IDLE};
 
 /// Maximum number of pending `CLUSTER MEET` addresses. The server joins the first and then invites the others.
 const INTRODUCTIONS_MAX: usize = 16;

@@ -17,11 +17,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::bus::format::PassedClient;
-use crate::env::NodeId;
-use crate::membership::bus::{ServeClient, transport};
-use crate::server::host::HostEnv;
-use crate::server::resume::format::NodeNotice;
+use crate::host::HostEnv;
+use crate::resume::format::NodeNotice;
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::{ServeClient, transport};
+use aidb_engine::env::NodeId;
 
 mod backup;
 pub(crate) mod data_dir_check;
@@ -40,7 +40,7 @@ pub(crate) mod view;
 pub(crate) use node::{Cluster, Copied};
 
 type Guard = transport::Guard<HostEnv>;
-type NodeDir = crate::membership::node_dir::NodeDir<HostEnv>;
+type NodeDir = aidb_consensus::membership::node_dir::NodeDir<HostEnv>;
 pub(crate) type Sockets = transport::Sockets<HostEnv>;
 
 /// Callbacks from a node into the layers above it.

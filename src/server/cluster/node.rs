@@ -21,32 +21,32 @@ use super::metadata::lease::Lease;
 use super::shown_leaders::ShownLeaders;
 use super::view::{Parts, SENTINEL_MASTER};
 use super::{ClusterEvents, NodeDir, Sockets};
-use crate::base::memory_pool::MemoryPool;
-use crate::base::{Error, ErrorKind};
-use crate::command::Databases;
-use crate::command::db::Common;
-use crate::command::slot::part_of;
-use crate::command::store::Store;
-use crate::env::{Mono, NodeId};
-use crate::log::KeyRing;
-use crate::lsm::Engine;
-use crate::membership::node_dir::NodeFile;
-use crate::membership::node_list::NodeList;
-use crate::membership::{Membership, NodeSettings, Place, Service, join};
-use crate::persistence::rdb::SaveOptions;
-use crate::raft::LeaderTerm;
-use crate::runtime::Listener;
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::clients::{Client, Route, call};
-use crate::server::config::value::Groups;
-use crate::server::config::{AppendFsync, Config, setting};
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout};
-use crate::server::resume::format::SHARED_LINK;
-use crate::server::storage::opening::engine_options;
-use crate::server::storage::{Replicated, TakeView};
-use crate::server::user::set::UserSet;
-use aidb_command::internal::ClusterTerm;
+use crate::clients::pubsub::ChannelKind;
+use crate::clients::{Client, Route, call};
+use crate::config::value::Groups;
+use crate::config::{AppendFsync, Config, setting};
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout};
+use crate::resume::format::SHARED_LINK;
+use crate::storage::opening::engine_options;
+use crate::storage::{Replicated, TakeView};
+use crate::user::set::UserSet;
+use aidb_consensus::membership::node_dir::NodeFile;
+use aidb_consensus::membership::node_list::NodeList;
+use aidb_consensus::membership::{Membership, NodeSettings, Place, Service, join};
+use aidb_consensus::raft::GroupId;
+use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::Listener;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::base::{Error, ErrorKind};
+use aidb_engine::env::{Mono, NodeId};
+use aidb_engine::log::KeyRing;
+use aidb_engine::lsm::Engine;
+use aidb_redis::command::Databases;
+use aidb_redis::command::db::{ClusterTerm, Common};
+use aidb_redis::command::slot::part_of;
+use aidb_redis::command::store::Store;
+use aidb_redis::persistence::rdb::SaveOptions;
 
 /// How long a request waits for an election.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -241,7 +241,8 @@ impl Cluster {
         note_groups(&dir, members.groups)?;
         let data = (dir.clone(), options, config.value(setting::CLUSTER_LOG_BYTES));
         let is_new = !dir.has(NodeFile::Engine);
-        let opened = Membership::open(place, data, (listener, guard), parts.stopping.clone());
+        let opened =
+            Membership::open(place, data, aidb_redis::command::need_of_key, (listener, guard), parts.stopping.clone());
         if opened.is_err() && !is_new && dir.has(NodeFile::Lost) {
             drop(node_listener);
             return Cluster::open(parts);
@@ -292,14 +293,18 @@ impl Cluster {
         databases: Vec<Arc<Databases<HostEnv>>>,
     ) -> Result<(), ServerError> {
         let _ = self.events.set(events);
-        let scripts = self.parts.scripts.clone();
-        let served = self.has_one_group().then(|| databases[0].clone());
-        self.node.before_serving(move |databases| {
-            databases.resume_following()?;
-            let has_libraries = served.as_ref().is_some_and(|served| std::ptr::eq(databases, &**served));
-            if has_libraries { scripts.open(databases) } else { Ok(()) }
-        });
-        self.membership.start(self, databases)?;
+        let reload = |(group, databases): (usize, Arc<Databases<HostEnv>>)| {
+            let scripts = (self.has_one_group() && group == 0).then(|| self.parts.scripts.clone());
+            Arc::new(move |is_leader: bool, switch_store: &dyn Fn()| {
+                databases.reopen(switch_store)?;
+                if !is_leader {
+                    return Ok(());
+                }
+                databases.resume_following()?;
+                scripts.as_ref().map_or(Ok(()), |scripts| scripts.open(&databases))
+            }) as _
+        };
+        self.membership.start(&(self.clone() as _), databases.into_iter().enumerate().map(reload).collect())?;
         self.warn_of_protected_mode();
         self.links.spawn("status", self.clone().log_changes());
         self.links.spawn("lease", self.clone().keep_lease());
@@ -385,7 +390,10 @@ impl Cluster {
 
     /// Returns whether `compatible-with` rules out shared links and the handover of subscribers.
     pub(crate) fn fails_over_like_0_3(&self) -> bool {
-        self.parts.settings.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_3_0)
+        self.parts
+            .settings
+            .value(setting::COMPATIBLE_WITH)
+            .is_some_and(|release| release <= aidb_engine::Release::V0_3_0)
     }
 
     /// Returns whether clients are forwarded to `node` over shared links, or `None` until it has reported its status.
@@ -603,11 +611,13 @@ impl Replicated for Cluster {
     }
 
     fn oldest_snapshot(&self) -> Option<Mono> {
-        aidb_cluster::internal::oldest_snapshot(&self.node)
+        (0..self.node.groups()).filter_map(|group| self.node.raft().oldest_snapshot(GroupId::at(group))).min()
     }
 
     fn expire_snapshots(&self, time: Mono) {
-        aidb_cluster::internal::expire_snapshots(&self.node, time);
+        for group in 0..self.node.groups() {
+            self.node.raft().expire_snapshots(GroupId::at(group), time);
+        }
     }
 
     fn peers_have_free(&self, free_bytes: u64) -> bool {
@@ -617,7 +627,7 @@ impl Replicated for Cluster {
         2 * peers_with_space.count() > self.links.members().len()
     }
 
-    fn await_replication(self: Arc<Self>, group: usize) -> crate::Result<()> {
+    fn await_replication(self: Arc<Self>, group: usize) -> aidb_engine::Result<()> {
         // `lead` returns nothing during a leadership transfer, which is waiting for the caller.
         let leads = [(group, LeaderTerm(self.node.term(group)))];
         let cluster = self.clone();
@@ -626,7 +636,7 @@ impl Replicated for Cluster {
             cluster.admit_writes().await;
             lost.is_empty()
         };
-        if self.block_on(confirm) == Some(true) { Ok(()) } else { Err(crate::base::Error::not_leader()) }
+        if self.block_on(confirm) == Some(true) { Ok(()) } else { Err(aidb_engine::base::Error::not_leader()) }
     }
 
     fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {

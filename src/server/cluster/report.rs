@@ -2,16 +2,16 @@
 
 use super::node::Cluster;
 use super::view::{Health, LeaseState, Peer, Report, Traffic};
-use crate::base::health::HealthState;
-use crate::cluster::bus::format::Status;
-use crate::cluster::metadata::{ClusterMetadata, NodeState, Placement};
-use crate::command::db::stored_sizes;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::clock::Reading;
-use crate::membership::node_list::NodeList;
-use crate::server::config::value::EndpointType;
-use crate::server::config::{Config, setting};
-use crate::server::host::{HostEnv, run_blocking};
+use crate::config::value::EndpointType;
+use crate::config::{Config, setting};
+use crate::host::{HostEnv, run_blocking};
+use aidb_consensus::cluster::bus::format::Status;
+use aidb_consensus::cluster::metadata::{ClusterMetadata, NodeState, Placement};
+use aidb_consensus::membership::bus::clock::Reading;
+use aidb_consensus::membership::node_list::NodeList;
+use aidb_engine::base::health::HealthState;
+use aidb_engine::env::{Env, NodeId};
+use aidb_redis::command::db::stored_sizes;
 
 impl Cluster {
     /// Returns the state of the cluster.
@@ -91,7 +91,7 @@ impl Cluster {
             differing: self.differing_settings().into_keys().collect(),
             sent: traffic(self.links.sent.read()),
             received: traffic(self.links.received.read()),
-            snapshot_bytes_received: aidb_cluster::internal::snapshot_bytes_received(&self.node),
+            snapshot_bytes_received: self.node.raft().received_bytes(),
         }
     }
 

@@ -8,19 +8,19 @@ use super::Cluster;
 use super::membership::settings::passwords_of;
 use super::metadata::shared::{LEADER_ZONE, SETTINGS};
 use super::view::LeaseState;
-use crate::cluster::bus::format::{FrameKind, PassedClient, Status, decode_ask};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::cluster::metadata::ClusterMetadata;
-use crate::command::store::Store;
-use crate::env::NodeId;
-use crate::membership::bus::ServeClient;
-use crate::membership::bus::passwords::Passwords;
-use crate::membership::changes::Unchanged;
-use crate::membership::{NodeSettings, Reply, Service};
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Instant};
-use crate::server::resume::format::{LIBRARY_POSITION, NodeNotice, SHARED_LINK};
+use crate::clients::pubsub::ChannelKind;
+use crate::error::ServerError;
+use crate::host::{HostEnv, Instant};
+use crate::resume::format::{LIBRARY_POSITION, NodeNotice, SHARED_LINK};
+use aidb_consensus::cluster::bus::format::{FrameKind, PassedClient, Status, decode_ask};
+use aidb_consensus::cluster::bus::request::format::{Outcome, RequestKind};
+use aidb_consensus::cluster::metadata::ClusterMetadata;
+use aidb_consensus::membership::bus::ServeClient;
+use aidb_consensus::membership::bus::passwords::Passwords;
+use aidb_consensus::membership::changes::Unchanged;
+use aidb_consensus::membership::{NodeSettings, Reply, Service};
+use aidb_engine::env::NodeId;
+use aidb_redis::command::store::Store;
 
 impl Service<HostEnv> for Cluster {
     fn settings(&self) -> Arc<dyn NodeSettings> {
@@ -77,7 +77,7 @@ impl Service<HostEnv> for Cluster {
         before: Option<&ClusterMetadata>,
         metadata: &ClusterMetadata,
         data: &dyn Store,
-    ) -> crate::Result<()> {
+    ) -> aidb_engine::Result<()> {
         self.apply_shared(before, metadata, data)
     }
 

@@ -4,9 +4,9 @@
 //! leader change, and ends only when its node no longer receives the slot's messages.
 
 use super::Cluster;
-use crate::command::slot::{part_of, slot};
-use crate::server::clients::call;
-use crate::server::clients::pubsub::ChannelKind;
+use crate::clients::call;
+use crate::clients::pubsub::ChannelKind;
+use aidb_redis::command::slot::{part_of, slot};
 
 impl Cluster {
     /// Sends a message to the other replicas of the channel's slot.

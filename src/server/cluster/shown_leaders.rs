@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use crate::env::{Mono, NodeId};
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Mono, NodeId};
 
 /// A transfer has either completed or been called off within this time.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);

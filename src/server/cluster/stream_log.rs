@@ -6,11 +6,12 @@
 use std::ops::Range;
 
 use super::Cluster;
-use crate::cluster::format::{self, Write};
-use crate::raft::Entry;
-use crate::server::error::ServerError;
-use aidb_cluster::internal as consensus;
-use aidb_command::internal::{LogCursor, LogSearch, SearchStep, read_stream};
+use crate::error::ServerError;
+use aidb_consensus::cluster::format;
+use aidb_consensus::cluster::format::Write;
+use aidb_consensus::raft::Entry;
+use aidb_consensus::raft::GroupId;
+use aidb_redis::command::db::replication::raft_log::{LogCursor, LogSearch, SearchStep, read_stream};
 
 /// How much of the log one read covers.
 const READ_BYTES: u64 = 256 << 10;
@@ -23,12 +24,12 @@ fn puts_of(entry: &Entry) -> Vec<(&[u8], &[u8])> {
 impl Cluster {
     /// Makes this node keep the last `bytes` of its log for replicas, whether it leads or not.
     pub(crate) fn retain_stream(&self, bytes: u64) {
-        consensus::retain_for_standbys(&self.node, bytes);
+        self.node.raft().retain_for_standbys(GroupId::at(0), bytes);
     }
 
     /// Returns a term at or after that of the last applied write.
     pub(crate) fn last_write_term(&self) -> u64 {
-        consensus::last_write_term(&self.node)
+        self.node.raft().last_data_term(GroupId::at(0))
     }
 
     /// Returns where in the log a replica resumes, or `None` if it needs a full resync.
@@ -38,7 +39,7 @@ impl Cluster {
     pub(crate) fn search_stream(&self, mut search: LogSearch) -> Result<Option<LogCursor>, ServerError> {
         let mut end = u64::MAX;
         loop {
-            let entries = consensus::applied_entries_before(&self.node, end, READ_BYTES)?;
+            let entries = self.node.raft().applied_entries_before(GroupId::at(0), end, READ_BYTES)?;
             let Some(first) = entries.first() else { return Ok(None) };
             end = first.mark.index;
 
@@ -57,7 +58,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the log cannot be read, or has been truncated meanwhile.
     pub(crate) fn read_stream(&self, cursor: &mut LogCursor, mut wanted: Range<u64>) -> Result<Vec<u8>, ServerError> {
-        let entries = consensus::applied_entries(&self.node, cursor.index, READ_BYTES)?;
+        let entries = self.node.raft().applied_entries(GroupId::at(0), cursor.index, READ_BYTES)?;
         let entries = entries.filter(|entries| !entries.is_empty()).ok_or("its position has left the Raft log")?;
 
         let mut bytes = Vec::new();

@@ -7,18 +7,18 @@ pub(crate) mod view;
 
 use std::sync::Arc;
 
-use crate::lsm::WriteBatch;
-use crate::membership::address::ListedNode;
-use crate::server::config::Config;
-use crate::server::error::{ReplyError, ServerError};
-use crate::server::storage::leadership::{LeadPin, LeaderTerm};
-use crate::server::storage::save::View;
-use crate::server::table::CommandTable;
-use crate::server::user::set::UserSet;
+use crate::config::Config;
+use crate::error::{ReplyError, ServerError};
+use crate::storage::leadership::{LeadPin, LeaderTerm};
+use crate::storage::save::View;
+use crate::table::CommandTable;
+use crate::user::set::UserSet;
+use aidb_consensus::membership::address::ListedNode;
+use aidb_engine::lsm::WriteBatch;
 use idle::Introductions;
 use view::{Health, LeaseState, Parts, Report};
 
-type NodeDir = crate::membership::node_dir::NodeDir<crate::HostEnv>;
+type NodeDir = aidb_consensus::membership::node_dir::NodeDir<crate::host::HostEnv>;
 
 /// Stub for the log positions that `WAIT` tracks.
 pub(crate) enum Copied {}
@@ -68,12 +68,12 @@ impl Cluster {
 
     unreachable_methods! {
         async fn admit_writes() -> ();
-        fn applied_data() -> Arc<dyn crate::command::store::Store>;
+        fn applied_data() -> Arc<dyn aidb_redis::command::store::Store>;
         fn ask_for_library_position() -> bool;
         fn backup_origin() -> Result<u64, ServerError>;
         fn can_forward_clients() -> bool;
-        fn cluster_term() -> aidb_command::internal::ClusterTerm;
-        fn close() -> crate::Result<()>;
+        fn cluster_term() -> aidb_redis::command::db::ClusterTerm;
+        fn close() -> aidb_engine::Result<()>;
         fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
         fn confirm_blocking(Vec<(usize, LeaderTerm)>) -> Vec<usize>;
         async fn confirm_writes(&[(usize, LeaderTerm)]) -> Vec<usize>;
@@ -91,7 +91,7 @@ impl Cluster {
         fn has_shared_users() -> bool;
         fn health() -> Health;
         fn held_lead() -> Option<LeaderTerm>;
-        fn hides_nodes_from(&crate::server::clients::Client) -> bool;
+        fn hides_nodes_from(&crate::clients::Client) -> bool;
         fn holds_writes_back() -> bool;
         fn ignores_a_password() -> bool;
         fn invite(&ListedNode) -> Result<(), ReplyError>;
@@ -115,20 +115,20 @@ impl Cluster {
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
         fn now_us() -> u64;
-        fn own_health() -> crate::base::health::NodeHealth;
+        fn own_health() -> aidb_engine::base::health::NodeHealth;
         fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
-        fn read_stream(&mut aidb_command::internal::LogCursor, std::ops::Range<u64>) -> Result<Vec<u8>, ServerError>;
-        fn repair_status() -> Option<crate::base::health::RepairStatus>;
+        fn read_stream(&mut aidb_redis::command::db::replication::raft_log::LogCursor, std::ops::Range<u64>) -> Result<Vec<u8>, ServerError>;
+        fn repair_status() -> Option<aidb_engine::base::health::RepairStatus>;
         fn repairs() -> u64;
         fn report() -> Report;
         fn retain_stream(u64) -> ();
-        fn search_stream(aidb_command::internal::LogSearch) -> Result<Option<aidb_command::internal::LogCursor>, ServerError>;
+        fn search_stream(aidb_redis::command::db::replication::raft_log::LogSearch) -> Result<Option<aidb_redis::command::db::replication::raft_log::LogCursor>, ServerError>;
         fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;
         fn share_setting(&str, Option<&str>) -> Result<(), ReplyError>;
         fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
         fn shared_setting(&str) -> Result<Option<String>, ServerError>;
-        fn spread(crate::server::clients::pubsub::ChannelKind, &[u8], &[u8]) -> ();
+        fn spread(crate::clients::pubsub::ChannelKind, &[u8], &[u8]) -> ();
         fn stored_keys() -> Vec<(u64, u64)>;
         fn syncs() -> (u64, std::time::Duration);
         fn take_lead() -> Result<(), ReplyError>;

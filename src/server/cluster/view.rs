@@ -3,14 +3,14 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::base::health::NodeHealth;
-use crate::command::slot::slots_of;
-use crate::server::auth::users::Users;
-use crate::server::clients::Clients;
-use crate::server::clients::notify::Notifier;
-use crate::server::config::settings::Settings;
-use crate::server::host::Latch;
-use crate::server::script::Scripts;
+use crate::auth::users::Users;
+use crate::clients::Clients;
+use crate::clients::notify::Notifier;
+use crate::config::settings::Settings;
+use crate::host::Latch;
+use crate::script::Scripts;
+use aidb_engine::base::health::NodeHealth;
+use aidb_redis::command::slot::slots_of;
 
 /// The master name for Sentinel clients. Redis' examples use it, and many clients default to it.
 pub(crate) const SENTINEL_MASTER: &str = "mymaster";

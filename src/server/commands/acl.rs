@@ -3,17 +3,17 @@
 use super::change_users::change_users;
 use super::task::{self, Task};
 use super::{COMMANDS as ALL, Command, Flow, SessionState, integer};
-use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
-use crate::env::Env;
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::auth::log::Entry;
-use crate::server::clients::state_charge::TOO_MANY_DEFINITIONS;
-use crate::server::user::commands::category_of;
-use crate::server::user::selector::Selector;
-use crate::server::user::set::is_name;
-use crate::server::user::{DEFAULT, RULE_BYTES, User, hex};
-use aidb_command::internal::{REPEATABLE, tagged};
+use crate::Server;
+use crate::auth::log::Entry;
+use crate::clients::state_charge::TOO_MANY_DEFINITIONS;
+use crate::user::commands::category_of;
+use crate::user::selector::Selector;
+use crate::user::set::is_name;
+use crate::user::{DEFAULT, RULE_BYTES, User, hex};
+use aidb_engine::env::Env;
+use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
+use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
+use aidb_redis::resp::Encoder;
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 /// Maximum length of a generated password, in bits.

@@ -2,13 +2,15 @@
 
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, Wait, integer};
-use crate::command::registry::{
+use crate::Server;
+use crate::table::REDIS_VERSION;
+use aidb_redis::command::registry::tags::{
+    BEFORE_JOIN, NO_LEASE, READS_CLOCK, RESTARTABLE, STOPS_SERVER, WHILE_IDLE, tagged,
+};
+use aidb_redis::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::table::REDIS_VERSION;
-use aidb_command::internal::{BEFORE_JOIN, NO_LEASE, READS_CLOCK, RESTARTABLE, STOPS_SERVER, WHILE_IDLE, tagged};
+use aidb_redis::resp::Encoder;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -91,8 +93,8 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 
 /// Writes the `MODULE LIST` reply.
 pub(super) fn list_modules(out: &mut Encoder) {
-    out.array(crate::command::modules().count());
-    for (name, release) in crate::command::modules() {
+    out.array(aidb_redis::command::modules().count());
+    for (name, release) in aidb_redis::command::modules() {
         out.map(4);
         for word in &["name", name, "ver"] {
             out.bulk(word.as_bytes());

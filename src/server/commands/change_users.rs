@@ -7,12 +7,12 @@
 //! and a repeat of that request is ignored.
 
 use super::COMMANDS;
-use crate::server::Server;
-use crate::server::auth::users::Users;
-use crate::server::error::ReplyError;
-use crate::server::host::run_blocking;
-use crate::server::user::set::{UserSet, format_lines, parse_shared};
-use crate::server::user::{hash, hex};
+use crate::Server;
+use crate::auth::users::Users;
+use crate::error::ReplyError;
+use crate::host::run_blocking;
+use crate::user::set::{UserSet, format_lines, parse_shared};
+use crate::user::{hash, hex};
 
 /// Returns the comment line holding a request's hash, or nothing for an empty request.
 fn request_comment(request: &[&[u8]]) -> Vec<u8> {

@@ -7,16 +7,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::{Command, Flow, SYNTAX, SessionState, integer};
-use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
-use crate::command::slot::{SLOTS, part_of, slot};
-use crate::membership::address::ListedNode;
-use crate::server::Server;
-use crate::server::cluster::Cluster;
-use crate::server::cluster::view::{Health, Report};
-use crate::server::error::ReplyError;
-use crate::server::metrics::figures::FigureList;
-use crate::server::metrics::figures::FigureValue::{Decimal, Status};
-use aidb_command::internal::{NEEDS_LEASE, NO_LEASE, WHILE_IDLE, tagged};
+use crate::Server;
+use crate::cluster::Cluster;
+use crate::cluster::view::{Health, Report};
+use crate::error::ReplyError;
+use crate::metrics::figures::FigureList;
+use crate::metrics::figures::FigureValue::{Decimal, Status};
+use aidb_consensus::membership::address::ListedNode;
+use aidb_redis::command::registry::tags::{NEEDS_LEASE, NO_LEASE, WHILE_IDLE, tagged};
+use aidb_redis::command::registry::{
+    ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help,
+};
+use aidb_redis::command::slot::{SLOTS, part_of, slot};
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 

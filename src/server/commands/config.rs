@@ -5,15 +5,15 @@ use std::fmt::Display;
 use super::change_users::change_users;
 use super::task::{self, Task};
 use super::{Command, Flow, SYNTAX, SessionState};
-use crate::command::glob;
-use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
-use crate::server::auth::users::Users;
-use crate::server::config::parameters::{OLD_NAMES, PARAMETERS, Parameter};
-use crate::server::config::{Config, setting};
-use crate::server::error::ReplyError;
-use crate::server::host::run_blocking;
-use crate::server::{Server, tls};
-use aidb_command::internal::{BEFORE_JOIN, REPEATABLE, tagged};
+use crate::auth::users::Users;
+use crate::config::parameters::{OLD_NAMES, PARAMETERS, Parameter};
+use crate::config::{Config, setting};
+use crate::error::ReplyError;
+use crate::host::run_blocking;
+use crate::{Server, tls};
+use aidb_redis::command::glob;
+use aidb_redis::command::registry::tags::{BEFORE_JOIN, REPEATABLE, tagged};
+use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 

@@ -2,15 +2,17 @@
 
 use super::state::Replies;
 use super::{Command, Flow, SYNTAX, SessionState, client, integer, subscribe, tracking, transaction};
-use crate::command::registry::{ALLOW_BUSY, CONNECTION, FAST, Keys, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::env::Env;
-use crate::planted;
-use crate::resp::Protocol;
-use crate::server::Server;
-use crate::server::auth::Principal;
-use crate::server::table::REDIS_VERSION;
-use crate::server::user::DEFAULT;
-use aidb_command::internal::{LOGIN, NO_LEASE, RESTARTABLE, UNQUEUED, WHILE_IDLE, WHILE_SUBSCRIBED, tagged};
+use crate::Server;
+use crate::auth::Principal;
+use crate::table::REDIS_VERSION;
+use crate::user::DEFAULT;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::tags::{
+    LOGIN, NO_LEASE, RESTARTABLE, UNQUEUED, WHILE_IDLE, WHILE_SUBSCRIBED, tagged,
+};
+use aidb_redis::command::registry::{ALLOW_BUSY, CONNECTION, FAST, Keys, LOADING, NO_AUTH, NOSCRIPT, STALE};
+use aidb_redis::resp::Protocol;
 
 /// Flags for commands that are allowed before authentication.
 const PRE_AUTH_FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;

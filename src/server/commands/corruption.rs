@@ -5,16 +5,15 @@
 //! have the value.
 
 use super::{Command, Flow, SYNTAX, SessionState};
-use crate::base::{ErrorKind, Result};
-use crate::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
-use crate::command::{Failure, Plan};
-use crate::env::Env;
-use crate::lsm::Engine;
-use crate::replication::ReplicationId;
-use crate::server::Server;
-use crate::server::host::{HostEnv, run_blocking};
-use aidb_command::internal::{DatabasesExt, LostKey};
-use aidb_engine::internal::EngineExt;
+use crate::Server;
+use crate::host::{HostEnv, run_blocking};
+use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::Engine;
+use aidb_redis::command::db::LostKey;
+use aidb_redis::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
+use aidb_redis::command::{Failure, Plan};
+use aidb_redis::replication::ReplicationId;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::task::Task;
 use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState, Wait, integer};
-use crate::base::Error;
-use crate::command::registry::{ADMIN, Keys, LOADING, NOSCRIPT, SERVER, STALE, SYSCMD, help_lines};
-use crate::command::{Failure, dump, glob};
-use crate::env::Env;
-use crate::resp::{Encoder, Protocol};
-use crate::server::Server;
-use crate::server::config::DebugCommand;
-use crate::server::host::run_blocking;
-use crate::server::table::request::{Request, Requests};
-use aidb_command::internal::{NEEDS_DATA, tagged};
+use crate::Server;
+use crate::config::DebugCommand;
+use crate::host::run_blocking;
+use crate::table::request::{Request, Requests};
+use aidb_engine::base::Error;
+use aidb_engine::env::Env;
+use aidb_redis::command::registry::tags::{NEEDS_DATA, tagged};
+use aidb_redis::command::registry::{ADMIN, Keys, LOADING, NOSCRIPT, SERVER, STALE, SYSCMD, help_lines};
+use aidb_redis::command::{Failure, dump, glob};
+use aidb_redis::resp::{Encoder, Protocol};
 
 /// Maximum `DEBUG SLEEP` duration.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -225,7 +225,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
         .collect();
 
     let mut out = Encoder::new(Protocol::Resp2);
-    let mut plan = crate::command::Plan::new();
+    let mut plan = aidb_redis::command::Plan::new();
     let mut done = 0;
     while done < requests.len() {
         let ran =

@@ -4,16 +4,16 @@
 //! `COMMAND GETKEYS`.
 
 use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState};
-use crate::command::glob;
-use crate::command::registry::keys::{Begin, Find, KeySpec};
-use crate::command::registry::syntax::{Argument, Kind};
-use crate::command::registry::{
+use crate::Server;
+use crate::table::Registered;
+use aidb_redis::command::glob;
+use aidb_redis::command::registry::keys::{Begin, Find, KeySpec};
+use aidb_redis::command::registry::syntax::{Argument, Kind};
+use aidb_redis::command::registry::tags::{NO_LEASE, WHILE_IDLE, tagged};
+use aidb_redis::command::registry::{
     Flags, Keys, LOADING, NO_MANDATORY_KEYS, SERVER, STALE, SYSCMD, acl, category_names, help,
 };
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::table::Registered;
-use aidb_command::internal::{NO_LEASE, WHILE_IDLE, tagged};
+use aidb_redis::resp::Encoder;
 
 const FLAGS: Flags = LOADING | STALE;
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];

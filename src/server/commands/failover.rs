@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{Command, Flow, SYNTAX, SessionState, integer};
-use crate::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
-use crate::env::Env;
-use crate::server::Server;
-use crate::server::replication::failover::FailoverPlan;
+use crate::Server;
+use crate::replication::failover::FailoverPlan;
+use aidb_engine::env::Env;
+use aidb_redis::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[

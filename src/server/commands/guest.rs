@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::{COMMANDS, SessionState, observe};
-use crate::command::slot::{part_of, slot};
-use crate::server::Server;
-use crate::server::auth::Principal;
-use crate::server::script::{GuestCall, SessionCommands};
-use crate::server::table::Registered;
+use crate::Server;
+use crate::auth::Principal;
+use crate::script::{GuestCall, SessionCommands};
+use crate::table::Registered;
+use aidb_redis::command::slot::{part_of, slot};
 
 impl SessionCommands for Server {
     fn call(&self, call: &mut GuestCall<'_>) {

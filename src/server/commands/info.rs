@@ -8,19 +8,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Command, Flow, SessionState};
-use crate::command::registry::{Keys, LOADING, SERVER, STALE, acl};
-use crate::env::Env;
-use crate::planted;
-use crate::server::Server;
-use crate::server::clients::ClientInfo;
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::config::setting;
-use crate::server::metrics::figures::FigureList;
-use crate::server::metrics::figures::FigureValue::{Decimal, Parts, Status};
-use crate::server::metrics::stats::Calls;
-use crate::server::os::{system_memory, version};
-use crate::server::table::REDIS_VERSION;
-use aidb_command::internal::{NO_LEASE, RESTARTABLE, WHILE_IDLE, tagged};
+use crate::Server;
+use crate::clients::ClientInfo;
+use crate::clients::pubsub::ChannelKind;
+use crate::config::setting;
+use crate::metrics::figures::FigureList;
+use crate::metrics::figures::FigureValue::{Decimal, Parts, Status};
+use crate::metrics::stats::Calls;
+use crate::os::{system_memory, version};
+use crate::table::REDIS_VERSION;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::tags::{NO_LEASE, RESTARTABLE, WHILE_IDLE, tagged};
+use aidb_redis::command::registry::{Keys, LOADING, SERVER, STALE, acl};
 
 pub(crate) mod disk;
 mod memory;
@@ -330,7 +330,7 @@ fn replication_section(server: &InfoSources<'_>, list: &mut FigureList) {
 
 #[rustfmt::skip]
 fn modules_section(_: &InfoSources<'_>, list: &mut FigureList) {
-for (name, release) in crate::command::modules() { list.field("module", format!("name={name},ver={release},api=1,filters=0,usedby=[],using=[],options=[]")); }
+for (name, release) in aidb_redis::command::modules() { list.field("module", format!("name={name},ver={release},api=1,filters=0,usedby=[],using=[],options=[]")); }
 }
 
 fn cpu_section(server: &InfoSources<'_>, list: &mut FigureList) {
@@ -374,7 +374,7 @@ fn aidb_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.field("aidb_engine", config.engine_name());
     list.field("aidb_data_dir", config.data_dir.display().to_string());
     list.field("aidb_appendfsync", config.appendfsync.word());
-    let ineffective: Vec<&str> = crate::server::config::ineffective::ineffective_settings(&server.config(), &server.users.all())
+    let ineffective: Vec<&str> = crate::config::ineffective::ineffective_settings(&server.config(), &server.users.all())
         .into_iter()
         .map(|(name, _)| name)
         .collect();

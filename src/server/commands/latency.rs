@@ -1,10 +1,10 @@
 //! `LATENCY`: slow events, and how long commands take.
 
 use super::{COMMANDS as ALL, Command, Flow, SessionState};
-use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
-use crate::env::Env;
-use crate::server::Server;
-use aidb_command::internal::{REPEATABLE, tagged};
+use crate::Server;
+use aidb_engine::env::Env;
+use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
+use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];

@@ -2,9 +2,10 @@
 
 use super::info::resident_bytes;
 use super::{COMMANDS as ALL, Command, Flow, SessionState};
-use crate::command::registry::{Keys, LOADING, SERVER, STALE, help_lines};
-use crate::server::Server;
-use crate::server::os::allocator::{self, Figures};
+use crate::Server;
+use crate::os::allocator;
+use crate::os::allocator::Figures;
+use aidb_redis::command::registry::{Keys, LOADING, SERVER, STALE, help_lines};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

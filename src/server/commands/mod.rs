@@ -33,12 +33,13 @@ pub(crate) mod wait;
 use std::cell::RefCell;
 use std::sync::LazyLock;
 
-use crate::command;
-use crate::command::registry::{self, Registry, Spec};
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::table::{CommandTable, Dispatch, HandlerId};
-use aidb_command::internal::{PUBLISHES, SpecExt};
+use crate::Server;
+use crate::table::{CommandTable, Dispatch, HandlerId};
+use aidb_redis::command;
+use aidb_redis::command::registry;
+use aidb_redis::command::registry::tags::PUBLISHES;
+use aidb_redis::command::registry::{Registry, Spec};
+use aidb_redis::resp::Encoder;
 
 /// The index of all commands.
 pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
@@ -67,9 +68,8 @@ pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
         wait::COMMANDS,
     ];
 
-    let data = Registry::new(&[])
-        .and(command::COMMANDS, Dispatch::Data)
-        .and(&[crate::server::script::run::COMMANDS], Dispatch::Data);
+    let data =
+        Registry::new(&[]).and(command::COMMANDS, Dispatch::Data).and(&[crate::script::run::COMMANDS], Dispatch::Data);
     let handlers = RefCell::new(Vec::new());
     let table = data.and(&session, |handler| {
         let mut handlers = handlers.borrow_mut();

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use super::state::Replies;
 use super::{Command, Flow, SessionState, integer};
-use crate::command::db::Called;
-use crate::command::registry::{
+use crate::Server;
+use crate::config::parameters::Parameter;
+use crate::metrics::slowlog::{SlowCommand, SlowLog};
+use crate::table::Registered;
+use aidb_engine::env::Env;
+use aidb_redis::command::db::Called;
+use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
+use aidb_redis::command::registry::{
     ADMIN, FAST, Flags, Keys, LOADING, NOSCRIPT, REACHES, SERVER, SKIP_MONITOR, SKIP_SLOWLOG, STALE, help,
 };
-use crate::env::Env;
-use crate::server::Server;
-use crate::server::config::parameters::Parameter;
-use crate::server::metrics::slowlog::{SlowCommand, SlowLog};
-use crate::server::table::Registered;
-use aidb_command::internal::{REPEATABLE, tagged};
 
 const FLAGS: Flags = ADMIN | LOADING | STALE;
 

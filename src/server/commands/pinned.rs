@@ -18,13 +18,13 @@
 use std::sync::Arc;
 
 use super::SessionState;
-use crate::command::registry::{ADMIN, REACHES};
-use crate::server::Server;
-use crate::server::auth::Principal;
-use crate::server::script::snapshot::ScriptSnapshot;
-use crate::server::table::Registered;
-use crate::server::user::set::UserSet;
-use aidb_command::internal::{LOGIN, SpecExt};
+use crate::Server;
+use crate::auth::Principal;
+use crate::script::snapshot::ScriptSnapshot;
+use crate::table::Registered;
+use crate::user::set::UserSet;
+use aidb_redis::command::registry::tags::LOGIN;
+use aidb_redis::command::registry::{ADMIN, REACHES};
 
 /// The snapshots that the commands of one transaction need.
 #[derive(Debug)]

@@ -1,16 +1,16 @@
 //! Commands that replicas send: `REPLCONF`, `PSYNC` and `SYNC`.
 
 use super::{Command, Flow, SYNTAX, SessionState, integer};
-use crate::command::dump::SnapshotParts;
-use crate::command::registry::{
+use crate::Server;
+use crate::error::ReplyError;
+use crate::replication::master::sender::SyncRequest;
+use crate::replication::replica::status::LinkState;
+use aidb_redis::command::dump::SnapshotParts;
+use aidb_redis::command::registry::{
     ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,
 };
-use crate::replication::ReplicationId;
-use crate::replication::psync::Ancestry;
-use crate::server::Server;
-use crate::server::error::ReplyError;
-use crate::server::replication::master::sender::SyncRequest;
-use crate::server::replication::replica::status::LinkState;
+use aidb_redis::replication::ReplicationId;
+use aidb_redis::replication::psync::Ancestry;
 
 const SYNC_FLAGS: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
 const ADDRESS_BYTES_MAX: usize = 255;

@@ -1,12 +1,14 @@
 //! `REPLICAOF` and its older name `SLAVEOF`, and `ROLE`.
 
 use super::{Command, Flow, SessionState, integer};
-use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
-use crate::replication::annotation::HOST_BYTES_MAX;
-use crate::server::Server;
-use crate::server::config::value::Master;
-use crate::server::replication::replica::status::LinkState;
-use aidb_command::internal::{NO_LEASE, WHILE_IDLE, tagged};
+use crate::Server;
+use crate::config::value::Master;
+use crate::replication::replica::status::LinkState;
+use aidb_redis::command::registry::tags::{NO_LEASE, WHILE_IDLE, tagged};
+use aidb_redis::command::registry::{
+    ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl,
+};
+use aidb_redis::replication::annotation::HOST_BYTES_MAX;
 
 const REPLICAOF_FLAGS: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 

@@ -2,11 +2,13 @@
 
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, Wait};
-use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
-use crate::server::Server;
-use crate::server::error::ReplyError;
-use crate::server::storage::encryption;
-use aidb_command::internal::{REPAIRS_LOG, tagged};
+use crate::Server;
+use crate::error::ReplyError;
+use crate::storage::encryption;
+use aidb_redis::command::registry::tags::{REPAIRS_LOG, tagged};
+use aidb_redis::command::registry::{
+    ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl,
+};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

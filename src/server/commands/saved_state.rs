@@ -1,4 +1,4 @@
-//! Saves the state of a [resumable](crate::server::resume) session, and restores it on the next leader.
+//! Saves the state of a [resumable](crate::resume) session, and restores it on the next leader.
 //!
 //! The *entry node*, to which the client is connected, holds the state as a log of records. Subscriptions and queued
 //! requests are sent incrementally, and the log is rewritten when most of it is obsolete.
@@ -14,19 +14,19 @@ use std::fmt;
 
 use super::state::Replies;
 use super::{SessionState, subscribe, tracking, transaction};
-use crate::command::Batch;
-use crate::env::Env;
-use crate::planted;
-use crate::resp::Protocol;
-use crate::server::Server;
-use crate::server::clients::pubsub::{ChannelKind, Message};
-use crate::server::clients::tracking::INVALIDATION_CHANNEL;
-use crate::server::host::HostEnv;
-use crate::server::replication::master::replicas::ReplicaOptions;
-use crate::server::resume::format::{self, Blocked, OutputHead, Properties, STATE_BYTES_MAX, SavedState, flag};
-use crate::server::resume::journal::Journal;
-use crate::server::storage::leadership::{LeaderTerm, term_number};
-use aidb_command::internal::BatchExt;
+use crate::Server;
+use crate::clients::pubsub::{ChannelKind, Message};
+use crate::clients::tracking::INVALIDATION_CHANNEL;
+use crate::host::HostEnv;
+use crate::replication::master::replicas::ReplicaOptions;
+use crate::resume::format;
+use crate::resume::format::{Blocked, OutputHead, Properties, STATE_BYTES_MAX, SavedState, flag};
+use crate::resume::journal::Journal;
+use crate::storage::leadership::{LeaderTerm, term_number};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::Batch;
+use aidb_redis::resp::Protocol;
 
 /// Maximum size of the state, not counting obsolete records.
 const LIVE_BYTES_MAX: usize = STATE_BYTES_MAX / 4;

@@ -5,17 +5,17 @@
 use std::sync::Arc;
 
 use super::{Command, Flow, SessionState};
-use crate::command::glob;
-use crate::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
-use crate::env::Env;
-use crate::persistence::rdb;
-use crate::server::Server;
-use crate::server::clients::state_charge::TOO_MANY_DEFINITIONS;
-use crate::server::host::HostEnv;
-use crate::server::script::body::Body;
-use crate::server::script::library::Library;
-use crate::server::script::library_set::Edit;
-use aidb_command::internal::{BEFORE_JOIN, RESTARTABLE, UNREPEATABLE, tagged};
+use crate::Server;
+use crate::clients::state_charge::TOO_MANY_DEFINITIONS;
+use crate::host::HostEnv;
+use crate::script::body::Body;
+use crate::script::library::Library;
+use crate::script::library_set::Edit;
+use aidb_engine::env::Env;
+use aidb_redis::command::glob;
+use aidb_redis::command::registry::tags::{BEFORE_JOIN, RESTARTABLE, UNREPEATABLE, tagged};
+use aidb_redis::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
+use aidb_redis::persistence::rdb;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[

@@ -7,10 +7,10 @@
 //! Clients subscribed to `+switch-master` on that port are notified of leader changes.
 
 use super::{Command, Flow, SessionState};
-use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
-use crate::server::Server;
-use crate::server::cluster::view::{Peer, Report, SENTINEL_MASTER};
-use aidb_command::internal::{NO_LEASE, tagged};
+use crate::Server;
+use crate::cluster::view::{Peer, Report, SENTINEL_MASTER};
+use aidb_redis::command::registry::tags::{NO_LEASE, tagged};
+use aidb_redis::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
 
 /// How long a node can be unresponsive before it is considered down, in milliseconds.
 const DOWN_AFTER_MS: u64 = 2000;

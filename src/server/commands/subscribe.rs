@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use super::state::Replies;
 use super::{Command, Flow, SessionState};
-use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, Spec, acl, help};
-use crate::resp::{Encoder, Protocol};
-use crate::server::Server;
-use crate::server::clients::call;
-use crate::server::clients::pubsub::{ChannelKind, Message, subscription_bytes};
-use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use aidb_command::internal::{
-    NO_LEASE, PUBLISHES, RESTARTABLE, SUBSCRIPTION, SpecExt, TO_SHARD, WHILE_SUBSCRIBED, tagged,
+use crate::Server;
+use crate::clients::call;
+use crate::clients::pubsub::{ChannelKind, Message, subscription_bytes};
+use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
+use aidb_redis::command::registry::tags::{
+    NO_LEASE, PUBLISHES, RESTARTABLE, SUBSCRIPTION, TO_SHARD, WHILE_SUBSCRIBED, tagged,
 };
+use aidb_redis::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, Spec, acl, help};
+use aidb_redis::resp::{Encoder, Protocol};
 
 const LISTEN: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
 const INSPECT: u32 = PUBSUB | LOADING | STALE;

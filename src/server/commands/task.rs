@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use super::change_users::change_users;
 use super::{COMMANDS, Flow, SessionState, Wait};
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::pause::{PauseCause, PauseScope};
-use crate::server::config::password_sources::SavedHistory;
-use crate::server::config::value::Setting;
-use crate::server::config::{self, Config, EngineKind};
-use crate::server::error::ReplyError;
-use crate::server::user::set::UserSet;
-use crate::server::{Server, auth};
+use crate::clients::pause::{PauseCause, PauseScope};
+use crate::config::password_sources::SavedHistory;
+use crate::config::value::Setting;
+use crate::config::{Config, EngineKind};
+use crate::error::ReplyError;
+use crate::user::set::UserSet;
+use crate::{Server, auth, config};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// Maximum time that writers are paused for the shutdown snapshot.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -3,12 +3,12 @@
 //! Source: `tracking.c` and `networking.c` of Redis 7.0, for the texts and the valid combinations.
 
 use super::{Flow, SYNTAX, SessionState, integer};
-use crate::server::Server;
-use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use crate::server::clients::tracking::TrackingOptions;
-use crate::server::resume::format::{Properties, flag};
-use crate::server::table::Registered;
-use aidb_command::internal::{KEEPS_CACHING, SpecExt};
+use crate::Server;
+use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
+use crate::clients::tracking::TrackingOptions;
+use crate::resume::format::{Properties, flag};
+use crate::table::Registered;
+use aidb_redis::command::registry::tags::KEEPS_CACHING;
 
 /// The commands whose reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -20,28 +20,26 @@ use super::observe::{self, Execution};
 use super::pinned::Pinned;
 use super::task::Task;
 use super::{Command, Flow, SessionState, Wait};
-use crate::command::Commit;
-use crate::command::db::{Called, CommitFailure, Eviction, WatchFlag, WatchedKey, bytes_of};
-use crate::command::registry::{
+use crate::Server;
+use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
+use crate::host::HostEnv;
+use crate::metrics::stats::Calls;
+use crate::resume::format::{Properties, flag};
+use crate::script::{Scripts, changes_data};
+use crate::table::{Dispatch, Registered};
+use crate::user::selector::Denial;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::{Called, CommitFailure, Eviction, WatchFlag, WatchedKey, bytes_of};
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::registry::tags::{FLUSHES_ALL, NO_LEASE, RESTARTABLE, RUNS_QUEUE, UNQUEUED, tagged};
+use aidb_redis::command::registry::{
     ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WHOLE,
     WRITE,
 };
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::command::slot::slot;
-use crate::command::{Batch, Context, Failure, Plan};
-use crate::env::Env;
-use crate::planted;
-use crate::server::Server;
-use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use crate::server::host::HostEnv;
-use crate::server::metrics::stats::Calls;
-use crate::server::resume::format::{Properties, flag};
-use crate::server::script::{Scripts, changes_data};
-use crate::server::table::{Dispatch, Registered};
-use crate::server::user::selector::Denial;
-use aidb_command::internal::{
-    BatchExt, FLUSHES_ALL, NO_LEASE, RESTARTABLE, RUNS_QUEUE, SpecExt, Stopped, UNQUEUED, tagged,
-};
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
+use aidb_redis::command::slot::slot;
+use aidb_redis::command::{Batch, Commit, Context, Failure, Plan};
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 /// Memory overhead per queued request and per argument.

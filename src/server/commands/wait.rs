@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 use super::{Command, Flow, SessionState, Wait, integer};
-use crate::command::registry::{BLOCKING, GENERIC, Keys, acl};
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::cluster::Copied;
-use crate::server::host::{Instant, timeout_at};
+use crate::Server;
+use crate::cluster::Copied;
+use crate::host::{Instant, timeout_at};
+use aidb_redis::command::registry::{BLOCKING, GENERIC, Keys, acl};
+use aidb_redis::resp::Encoder;
 
 const TIPS: &[&str] = &["request_policy:all_shards", "response_policy:agg_min"];
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";

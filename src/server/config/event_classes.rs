@@ -3,7 +3,7 @@
 //! Source: `notify.c` of Redis 7.4, for the letters and their order.
 
 use super::value::SettingValue;
-use crate::server::error::{ServerError, failure};
+use crate::error::{ServerError, failure};
 
 /// The class letters in `CONFIG GET` order. Each letter's index is its bit number. `A` is shorthand for the first ten,
 /// `g` to `d`.

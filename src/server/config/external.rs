@@ -11,9 +11,9 @@ use super::file::{plain, source};
 use super::parameters::{PARAMETERS, Parameter, nearest};
 use super::value::Setting;
 use super::{Config, setting};
-use crate::env::{Env, read_file};
-use crate::log::KeyRing;
-use crate::server::error::{ServerError, failure};
+use crate::error::{ServerError, failure};
+use aidb_engine::env::{Env, read_file};
+use aidb_engine::log::KeyRing;
 
 const PREFIX: &str = "AIKV_";
 const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";

@@ -7,8 +7,8 @@
 use super::parameters::Parameter;
 use super::value::Supervisor;
 use super::{Config, EngineKind, setting};
-use crate::server::user::DEFAULT;
-use crate::server::user::set::UserSet;
+use crate::user::DEFAULT;
+use crate::user::set::UserSet;
 
 /// A setting that is not honored, with the reason and remedy.
 pub(crate) type IneffectiveSetting = (&'static str, &'static str);
@@ -106,7 +106,7 @@ fn instead(name: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::user::set::default_alone;
+    use crate::user::set::default_alone;
 
     fn names(settings: &[(&str, &str)]) -> Vec<&'static str> {
         let mut config = Config::default();

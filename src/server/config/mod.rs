@@ -34,17 +34,17 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::aof::archive::location;
-use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
-use crate::env::Env;
-use crate::lsm::DiskLimit;
-use crate::membership::address::{ListedNode, parse_nodes};
-use crate::server::error::ServerError;
-use crate::server::host::HostEnv;
-use crate::server::table::CommandTable;
-use crate::server::user::rules::RuleContext;
-use crate::server::user::set::UserSet;
-use aidb_engine::internal::SortedMap;
+use crate::error::ServerError;
+use crate::host::HostEnv;
+use crate::table::CommandTable;
+use crate::user::rules::RuleContext;
+use crate::user::set::UserSet;
+use aidb_consensus::membership::address::{ListedNode, parse_nodes};
+use aidb_engine::aof::archive::location;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::DiskLimit;
+use aidb_redis::command::eviction::{By, Frequency, MaxMemory, Policy};
 use event_classes::EventClasses;
 use file::Origin;
 use parameters::{Effect, Parameter, SettingKind, unknown};
@@ -172,59 +172,59 @@ const COLLECTED_BYTES_MIN: u64 = 32 << 20;
 /// The lowest `compaction-rate-limit`. A smaller number has probably lost its unit.
 const COMPACTION_RATE_MIN: u64 = 1_000_000;
 
-/// The server configuration.
+/// The settings of a server. [`from_args`](Self::from_args) takes any of them, and the manual lists them all.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Addresses to listen on. A leading `-` marks an optional one.
-    pub bind: Vec<String>,
+    pub(crate) bind: Vec<String>,
     /// TCP port; 0 lets the system choose.
-    pub port: u16,
+    pub(crate) port: u16,
     /// Whether clients from other machines are refused while no password is set.
-    pub protected_mode: bool,
+    pub(crate) protected_mode: bool,
     /// Maximum number of connected clients.
-    pub maxclients: usize,
+    pub(crate) maxclients: usize,
     /// Password of the user `default`.
     pub requirepass: Secret,
     /// Seconds after which an idle client is disconnected; 0 disables the timeout.
-    pub timeout_seconds: u64,
+    pub(crate) timeout_seconds: u64,
     /// Idle seconds before keep-alive probes start; 0 disables them.
-    pub tcp_keepalive_seconds: u64,
+    pub(crate) tcp_keepalive_seconds: u64,
     /// Maximum number of connections waiting to be accepted.
-    pub tcp_backlog: u32,
+    pub(crate) tcp_backlog: u32,
     /// Threads that execute commands; 0 creates one for each core.
-    pub threads: usize,
+    pub(crate) threads: usize,
     /// The storage engine.
-    pub engine: EngineKind,
+    pub(crate) engine: EngineKind,
     /// Data directory.
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Name of the RDB file in that directory.
-    pub dbfilename: String,
+    pub(crate) dbfilename: String,
     /// When the data is saved to that file. The disk engine ignores this field unless `save` was [set](Self::set).
-    pub save_points: Vec<SavePoint>,
+    pub(crate) save_points: Vec<SavePoint>,
     /// Number of databases available to `SELECT`.
-    pub databases: usize,
+    pub(crate) databases: usize,
     /// When a write is synced.
-    pub appendfsync: AppendFsync,
+    pub(crate) appendfsync: AppendFsync,
     /// Maximum argument size in bytes.
-    pub proto_max_bulk_len: i64,
+    pub(crate) proto_max_bulk_len: i64,
     /// Maximum query buffer size per client, in bytes.
-    pub query_buffer_bytes_max: u64,
+    pub(crate) query_buffer_bytes_max: u64,
     /// The clients that may use `DEBUG`.
-    pub debug_command: DebugCommand,
+    pub(crate) debug_command: DebugCommand,
     /// The classes of keyspace events that are published.
     pub(crate) events: EventClasses,
     /// The slow log threshold in microseconds. 0 logs every command, and a negative value disables the log.
-    pub slowlog_slower_than: i64,
+    pub(crate) slowlog_slower_than: i64,
     /// The number of slow commands to keep.
-    pub slowlog_entries_max: usize,
+    pub(crate) slowlog_entries_max: usize,
     /// Verbosity of the log: `debug`, `verbose`, `notice` or `warning`.
-    pub loglevel: String,
+    pub(crate) loglevel: String,
     /// Memtable size in bytes.
-    pub memtable_bytes: usize,
+    pub(crate) memtable_bytes: usize,
     /// Block cache size in bytes.
-    pub block_cache_bytes: usize,
+    pub(crate) block_cache_bytes: usize,
     /// The file with the encryption keys; an empty path disables encryption.
-    pub key_file: PathBuf,
+    pub(crate) key_file: PathBuf,
     pub(crate) sources: Sources,
 }
 
@@ -490,12 +490,12 @@ impl Config {
     }
 
     /// Returns how long clients wait for keys that a script has locked.
-    pub fn busy_threshold(&self) -> Duration {
+    pub(crate) fn busy_threshold(&self) -> Duration {
         Duration::from_millis(self.value(setting::BUSY_REPLY_THRESHOLD))
     }
 
     /// Returns the path of the RDB file.
-    pub fn dump_path(&self) -> PathBuf {
+    pub(crate) fn dump_path(&self) -> PathBuf {
         self.data_dir.join(&self.dbfilename)
     }
 
@@ -528,7 +528,7 @@ impl Config {
     }
 
     /// Returns the name of the storage engine.
-    pub fn engine_name(&self) -> &'static str {
+    pub(crate) fn engine_name(&self) -> &'static str {
         self.engine.word()
     }
 
@@ -610,7 +610,7 @@ impl Config {
             return Err("name-index: not supported in cluster mode; remove it, or use a standalone server".to_owned());
         }
         if let Some(release) = self.value(setting::COMPATIBLE_WITH)
-            && release <= crate::Release::V0_3_0
+            && release <= aidb_engine::Release::V0_3_0
             && self.has_name_index()
         {
             return Err(format!(

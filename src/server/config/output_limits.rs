@@ -6,7 +6,7 @@
 
 use super::parameters::bytes_of;
 use super::value::SettingValue;
-use crate::server::error::ServerError;
+use crate::error::ServerError;
 
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 

@@ -7,8 +7,8 @@ use std::fmt;
 
 use super::parameters::Parameter;
 use super::{Config, setting};
-use crate::server::user::{DEFAULT, Hash, hash};
-use aidb_command::internal::{join_history, split_history};
+use crate::user::{DEFAULT, Hash, hash};
+use aidb_redis::repository::saved_history::{join_history, split_history};
 
 /// A password and the setting that it came from.
 #[derive(Clone)]

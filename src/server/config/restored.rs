@@ -4,19 +4,19 @@
 //! set none, and startup fails if the two select different engines. **Checked by**
 //! `a_restored_directory_shows_its_data_and_keeps_new_writes` and `no_other_engine_hides_restored_data`.
 
-use crate::base::release::Release;
+use aidb_engine::base::release::Release;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use super::parameters::Parameter;
 use super::{Config, EngineKind, setting};
-use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
-use crate::persistence::append_only::{Files, LogPaths};
-use crate::repository::format::WRITER;
-use crate::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
-use crate::repository::{Choice, INCOMPLETE, Repository};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use aidb_engine::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
+use aidb_redis::persistence::append_only::{Files, LogPaths};
+use aidb_redis::repository::format::WRITER;
+use aidb_redis::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
+use aidb_redis::repository::{Choice, INCOMPLETE, Repository};
 
 impl Config {
     /// Returns the name under which this server or cluster writes backups.
@@ -29,7 +29,7 @@ impl Config {
     }
 
     /// Selects the backup that `backup-restore-if-empty` restores.
-    pub(crate) fn choose_backup(&self, repository: &Repository<HostEnv>) -> crate::Result<Choice> {
+    pub(crate) fn choose_backup(&self, repository: &Repository<HostEnv>) -> aidb_engine::Result<Choice> {
         repository.choose_unattended(&self.backup_name(), !self.value(setting::BACKUP_NAME).is_empty())
     }
 

@@ -5,8 +5,8 @@
 
 use super::value::SettingValue;
 use super::{Config, setting};
-use crate::repository::{Periods, Retention};
-use crate::server::error::ServerError;
+use crate::error::ServerError;
+use aidb_redis::repository::{Periods, Retention};
 
 const UNITS: [(char, u32); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 const HOUR_MS: u64 = 3_600_000;

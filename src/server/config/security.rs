@@ -2,8 +2,8 @@
 
 use super::value::ClientAuth;
 use super::{Config, DebugCommand, EngineKind, setting};
-use crate::repository::restore::is_free_name;
-use crate::server::config::parameters::Parameter;
+use crate::config::parameters::Parameter;
+use aidb_redis::repository::restore::is_free_name;
 
 /// A change that the server refuses unless `confirm` lists it.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //!
 //! `in field` names the [`Config`] field that stores the value. Read any setting with [`Config::value`].
 
-use crate::base::release::Release;
+use aidb_engine::base::release::Release;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use super::value::{
     Groups, LogFormat, Master, Setting, SettingValue, Supervisor,
 };
 use super::{AppendFsync, Config, DebugCommand, EngineKind, SavePoint, Secret};
-use crate::command::limits::Limit;
-use crate::command::module_settings::{BloomDefaults, ForeignTypes, ModuleSettings};
-use crate::server::error::ServerError;
+use crate::error::ServerError;
+use aidb_redis::command::limits::Limit;
+use aidb_redis::command::module_settings::{BloomDefaults, ForeignTypes, ModuleSettings};
 
 macro_rules! settings {
     ($($id:ident $(in $field:ident)?: $type:ty = $section:ident $name:literal, $kind:expr, $effect:ident, $default:literal, $help:literal;)*) => {
@@ -434,7 +434,7 @@ pub(crate) fn configure_modules(config: &Config, settings: &ModuleSettings) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::config::parameters::SettingKind;
+    use crate::config::parameters::SettingKind;
 
     #[test]
     fn each_type_holds_the_values_that_its_setting_accepts() {

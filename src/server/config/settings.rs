@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use super::event_classes::EventClasses;
 use super::value::{EventScope, Setting, SettingValue};
 use super::{AppendFsync, Config, setting};
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::{HostEnv, Mutex, run_blocking};
+use crate::host::{HostEnv, Mutex, run_blocking};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// Callback that applies new settings. It also receives the previous ones.
 type ApplyFn = dyn Fn(&Config, &Config) + Send + Sync;

@@ -1,6 +1,6 @@
 //! Typed settings: [`Setting`] identifies a setting, and [`SettingValue`] parses and formats its value.
 
-use crate::base::release::Release;
+use aidb_engine::base::release::Release;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::IpAddr;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::parameters::{Parameter, bytes_of};
 use super::{AppendFsync, DebugCommand, EngineKind, SavePoint, Secret};
-use crate::command::module_settings::ForeignTypes;
-use crate::lsm::Compression;
-use crate::server::error::ServerError;
+use crate::error::ServerError;
+use aidb_engine::lsm::Compression;
+use aidb_redis::command::module_settings::ForeignTypes;
 
 /// A setting whose values have the type `T`. It is displayed as its name.
 pub(crate) struct Setting<T> {

@@ -3,12 +3,12 @@
 //! With a single group, `/readyz?clients` passes only once the leader has connected to this node. For `/stopz`, peers
 //! with a full disk count as ready if this node's disk is full too.
 
-use crate::base::health::HealthState;
-use crate::command::refusals::UNREADY_BY_MAXMEMORY;
-use crate::env::Env;
-use crate::planted;
-use crate::server::Server;
-use crate::server::cluster::view::LeaseState;
+use crate::Server;
+use crate::cluster::view::LeaseState;
+use aidb_engine::base::health::HealthState;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::refusals::UNREADY_BY_MAXMEMORY;
 
 pub(super) const STOPPING: &str = "the server is stopping";
 

@@ -4,12 +4,12 @@
 //! is exported under the same name.
 
 use super::health;
-use crate::base::exposition::{Exposition, MetricKind};
-use crate::base::health::HealthState;
-use crate::server::Server;
-use crate::server::metrics::figures::{Figure, FigureList};
-use crate::server::metrics::stats::Calls;
-use aidb_engine::internal::SortedMap;
+use crate::Server;
+use crate::metrics::figures::{Figure, FigureList};
+use crate::metrics::stats::Calls;
+use aidb_engine::base::exposition::{Exposition, MetricKind};
+use aidb_engine::base::health::HealthState;
+use aidb_engine::base::sorted_map::SortedMap;
 
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";

@@ -25,11 +25,11 @@ use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
 
-use crate::env::Env;
-use crate::runtime::Listener;
-use crate::server::Server;
-use crate::server::commands::{cluster, info};
-use crate::server::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
+use crate::Server;
+use crate::commands::{cluster, info};
+use crate::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
+use aidb_consensus::runtime::Listener;
+use aidb_engine::env::Env;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

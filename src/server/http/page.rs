@@ -5,15 +5,15 @@
 
 use super::health;
 use super::units::{count, latency, size, time};
-use crate::base::health::{HealthState, RepairStatus};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::server::Server;
-use crate::server::cluster::view::{Peer, Report};
+use crate::Server;
+use crate::cluster::view::{Peer, Report};
+use aidb_engine::base::health::{HealthState, RepairStatus};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
 
-use crate::server::config::schedule::Schedule;
-use crate::server::config::setting;
-use crate::server::metrics::figures::{FigureList, FigureValue};
-use crate::server::user::DEFAULT;
+use crate::config::schedule::Schedule;
+use crate::config::setting;
+use crate::metrics::figures::{FigureList, FigureValue};
+use crate::user::DEFAULT;
 
 const STYLE: &str = include_str!("page.css");
 /// The page warns when free space is below this value or below a fifth of the total table size.

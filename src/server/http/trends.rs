@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::units::{count, latency, time};
-use crate::env::{Env, Mono};
-use crate::server::Server;
-use crate::server::commands::info::disk::syncs;
-use crate::server::config::setting;
-use crate::server::host::Mutex;
-use crate::server::metrics::stats::Calls;
+use crate::Server;
+use crate::commands::info::disk::syncs;
+use crate::config::setting;
+use crate::host::Mutex;
+use crate::metrics::stats::Calls;
+use aidb_engine::env::{Env, Mono};
 
 /// The window size, at one sample per second.
 const SAMPLES_MAX: usize = 300;

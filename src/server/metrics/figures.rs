@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 
-use crate::base::exposition::MetricKind;
+use aidb_engine::base::exposition::MetricKind;
 
 /// A statistic's value, displayed in `INFO` format.
 pub(crate) enum FigureValue {

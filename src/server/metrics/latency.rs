@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::server::host::{HostEnv, Mutex};
-use aidb_engine::internal::SortedMap;
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Env;
 
 /// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-use crate::env::Wall;
-use crate::server::host::Mutex;
+use crate::host::Mutex;
+use aidb_engine::env::Wall;
 
 /// Maximum number of arguments per entry. If there are more, the last one says how many were omitted.
 const ARGS_MAX: usize = 32;

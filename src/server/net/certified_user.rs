@@ -10,8 +10,8 @@ use x509_cert::der::{self, Decode};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::server::Server;
-use crate::server::config::setting;
+use crate::Server;
+use crate::config::setting;
 
 /// Returns the user name from a verified certificate, or `None` if it has none or the setting is off.
 ///

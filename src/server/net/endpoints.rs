@@ -16,15 +16,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::listener;
-use crate::env::Env;
-use crate::membership::address::bind_ip;
-use crate::runtime::{ListenOptions, Listener};
-use crate::server::config::value::Setting;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
-use crate::server::{Server, http};
-use aidb_engine::internal::SharedSort;
+use crate::config::value::Setting;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
+use crate::{Server, http};
+use aidb_consensus::membership::address::bind_ip;
+use aidb_consensus::runtime::{ListenOptions, Listener};
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::Env;
 
 /// How many times to poll, at 1 ms intervals, for aborted tasks to close their sockets.
 const CLOSE_POLLS_MAX: usize = 1000;

@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::node::serve_client;
-use crate::env::Env;
-use crate::runtime::Listener;
-use crate::server::Server;
-use crate::server::host::{Host, Runtime, accept_each};
+use crate::Server;
+use crate::host::{Host, Runtime, accept_each};
+use aidb_consensus::runtime::Listener;
+use aidb_engine::env::Env;
 
 pub(super) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is \

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::endpoints::{PortKind, bind_free};
-use crate::server::config::Config;
-use crate::server::error::ServerError;
-use crate::server::host::{Task, TcpStream, sleep};
-use crate::server::http;
-use crate::server::storage::loading::REFUSAL;
+use crate::config::Config;
+use crate::error::ServerError;
+use crate::host::{Task, TcpStream, sleep};
+use crate::http;
+use crate::storage::loading::REFUSAL;
 
 /// The tasks that accept probe connections.
 pub(crate) struct Probes(Vec<Task>);

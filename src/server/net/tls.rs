@@ -1,6 +1,6 @@
 //! Accepts TLS clients, running each handshake in its own task before starting the session.
 //!
-//! A client does not take one of the [`HANDSHAKES_MAX`](crate::server::tls::HANDSHAKES_MAX) permits until it sends
+//! A client does not take one of the [`HANDSHAKES_MAX`](crate::tls::HANDSHAKES_MAX) permits until it sends
 //! data. Plaintext clients get a plaintext error, because a TLS alert would look to them like a broken server.
 
 use std::io;
@@ -14,10 +14,10 @@ use tokio_rustls::server::TlsStream;
 
 use super::certified_user;
 use super::listener::{self, Login};
-use crate::runtime::{Listener, Replayed};
-use crate::server::Server;
-use crate::server::host::{Host, Runtime, TcpStream, timeout};
-use crate::server::tls::reason;
+use crate::Server;
+use crate::host::{Host, Runtime, TcpStream, timeout};
+use crate::tls::reason;
+use aidb_consensus::runtime::{Listener, Replayed};
 
 /// The timeout for a client's first bytes, and again for the handshake itself.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

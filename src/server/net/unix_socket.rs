@@ -8,14 +8,14 @@ use rustix::fs::{FileType, Gid, Mode};
 use tokio::net::UnixListener;
 
 use super::listener;
-use crate::env::{Disk, Env, read_file};
-use crate::runtime::takes_reserved;
-use crate::server::Server;
-use crate::server::config::value::FileMode;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::os::umask;
+use crate::Server;
+use crate::config::value::FileMode;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::os::umask;
+use aidb_consensus::runtime::takes_reserved;
+use aidb_engine::env::{Disk, Env, read_file};
 
 /// A listening Unix socket.
 pub(crate) struct Local {

@@ -10,8 +10,8 @@ use std::io;
 use listenfd::ListenFd;
 use tokio::net::UnixListener;
 
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, Runtime, TcpListener};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, Runtime, TcpListener};
 
 /// Sockets inherited from systemd.
 #[derive(Default)]

@@ -8,9 +8,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::system_memory;
-use crate::base::memory_pool::ProcessMemory;
-use crate::server::config::{Config, setting};
-use crate::server::host::HostEnv;
+use crate::config::{Config, setting};
+use crate::host::HostEnv;
+use aidb_engine::base::memory_pool::ProcessMemory;
 
 /// Minimum dataset size for huge pages, which cost a few megabytes and do not help small datasets.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
@@ -57,7 +57,6 @@ pub(crate) fn figures() -> Option<Figures> {
 static THRIFT: OnceLock<fn()> = OnceLock::new();
 
 /// Registers a callback that makes the allocator return free pages to the OS quickly.
-#[doc(hidden)]
 pub fn set_thrift_switch(switch: fn()) {
     let _ = THRIFT.set(switch);
 }
@@ -75,7 +74,6 @@ static PURGE: OnceLock<fn()> = OnceLock::new();
 static IS_PURGING: AtomicBool = AtomicBool::new(false);
 
 /// Registers a callback that makes the allocator return free pages immediately, until the thrift switch is called.
-#[doc(hidden)]
 pub fn set_purge_switch(switch: fn()) {
     let _ = PURGE.set(switch);
 }
@@ -129,7 +127,6 @@ fn anonymous_bytes() -> Option<usize> {
 static THREAD_THRIFT: OnceLock<fn()> = OnceLock::new();
 
 /// Registers a callback that shrinks the allocator's cache for the calling thread.
-#[doc(hidden)]
 pub fn set_thread_thrift_switch(switch: fn()) {
     let _ = THREAD_THRIFT.set(switch);
 }
@@ -144,7 +141,6 @@ pub(crate) fn minimize_thread_retention() {
 static HUGE_PAGES: OnceLock<fn(bool)> = OnceLock::new();
 
 /// Registers a function that allows or forbids huge pages for the process.
-#[doc(hidden)]
 pub fn set_huge_pages_switch(allow: fn(bool)) {
     let _ = HUGE_PAGES.set(allow);
 }

@@ -24,11 +24,11 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::log_format::{self, LineFormat};
 use super::syslog::Syslog;
 use super::umask;
-use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
-use crate::server::config::external::DAEMON_ENV_VAR;
-use crate::server::config::value::Supervisor;
-use crate::server::config::{Config, setting};
-use crate::server::host::{HostEnv, Mutex};
+use crate::config::external::DAEMON_ENV_VAR;
+use crate::config::value::Supervisor;
+use crate::config::{Config, setting};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
 
 /// The environment variable that holds the supervisor's socket path.
 const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";

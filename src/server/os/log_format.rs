@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::server::config::value::LogFormat;
+use crate::config::value::LogFormat;
 
 static FORMAT: AtomicU8 = AtomicU8::new(LogFormat::Legacy as u8);
 

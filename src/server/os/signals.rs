@@ -2,11 +2,11 @@
 
 use tokio::sync::mpsc;
 
-use crate::runtime::Signal;
-use crate::server::config::setting;
-use crate::server::config::value::Setting;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, Runtime};
+use crate::config::setting;
+use crate::config::value::Setting;
+use crate::error::{ServerError, failure};
+use crate::host::{Host, Runtime};
+use aidb_consensus::runtime::Signal;
 
 /// Receives the process's signals.
 pub(crate) struct Signals(mpsc::UnboundedReceiver<Signal>);

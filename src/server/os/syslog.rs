@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
 
 /// The syslog daemon's socket.
 const SOCKET_PATH: &str = "/dev/log";

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use rustix::fs::{Mode, RawMode};
 
-use crate::server::config::{Config, setting};
+use crate::config::{Config, setting};
 
 static INHERITED: OnceLock<Mode> = OnceLock::new();
 
@@ -22,7 +22,6 @@ pub fn restrict_files(config: &Config) {
 }
 
 /// Makes new files private to their owner, unless the umask already excludes other users. Returns the previous umask.
-#[doc(hidden)]
 pub fn exclude_others() -> Mode {
     let inherited = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if inherited.contains(Mode::RWXO) {

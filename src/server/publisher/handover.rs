@@ -4,7 +4,7 @@
 //! then notes the term in the connection's state, and the leader of the very next term supplies the rest from its
 //! [history](super::history). In any other case the connection is closed, which tells the client to check what it has
 //! missed. So is a subscriber that arrives after a client has published to it, because `PUBLISH` has not counted it.
-//! That is rare, because publishers [wait](crate::server::resume::subscribers).
+//! That is rare, because publishers [wait](crate::resume::subscribers).
 //!
 //! **Invariant:** a subscriber whose connection stays open has missed no message. **Tripped by**
 //! `resume_subscriber_unaware`.
@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Publisher;
-use crate::env::Env;
-use crate::server::clients::Client;
-use crate::server::clients::pubsub::{ChannelKind, PubSub};
-use crate::server::host::HostEnv;
+use crate::clients::Client;
+use crate::clients::pubsub::{ChannelKind, PubSub};
+use crate::host::HostEnv;
+use aidb_engine::env::Env;
 
 impl Publisher {
     /// Returns whether the term with this `opening` has ended, and all of its messages are in the clients' outboxes.

@@ -8,12 +8,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::memory_pool::Reservation;
-use crate::command::glob;
-use crate::env::{Env, Mono};
-use crate::server::clients::pubsub::{ChannelKind, Message};
-use crate::server::host::HostEnv;
-use aidb_engine::internal::SharedSort;
+use crate::clients::pubsub::{ChannelKind, Message};
+use crate::host::HostEnv;
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::{Env, Mono};
+use aidb_redis::command::glob;
 
 const BYTES_MAX: usize = 16 << 20;
 /// The approximate memory for a message, apart from its channel and text.
@@ -106,7 +106,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::memory_pool::MemoryPool;
+    use aidb_engine::base::memory_pool::MemoryPool;
 
     fn texts(history: &TermHistory, opening: u64, names: [&str; 3]) -> Option<String> {
         let subscriptions = names.map(|name| BTreeSet::from([name.as_bytes().to_vec()]));

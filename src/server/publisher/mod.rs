@@ -11,18 +11,18 @@ mod outbox;
 
 use std::sync::Arc;
 
-use crate::command::Plan;
-use crate::command::db::Notice;
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::Clients;
-use crate::server::clients::notify::Notifier;
-use crate::server::clients::pubsub::{ChannelKind, Message};
-use crate::server::cluster::Cluster;
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::storage::backend::Backend;
-use crate::server::storage::leadership::LeaderTerm;
-use crate::server::storage::syncer::Syncer;
+use crate::clients::Clients;
+use crate::clients::notify::Notifier;
+use crate::clients::pubsub::{ChannelKind, Message};
+use crate::cluster::Cluster;
+use crate::host::{HostEnv, Mutex};
+use crate::storage::backend::Backend;
+use crate::storage::leadership::LeaderTerm;
+use crate::storage::syncer::Syncer;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::Plan;
+use aidb_redis::command::db::Notice;
 use history::TermHistory;
 use outbox::{Outbox, Source};
 

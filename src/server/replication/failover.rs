@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use super::Replication;
 use super::replica::status::LinkState;
-use crate::env::{Env, Mono};
-use crate::planted;
-use crate::server::clients::pause::{PauseCause, PauseScope};
-use crate::server::host::{HostEnv, Mutex};
+use crate::clients::pause::{PauseCause, PauseScope};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::planted;
 
 /// How long writers stay paused if no `TIMEOUT` is given.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

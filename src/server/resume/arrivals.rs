@@ -6,9 +6,9 @@
 //! nothing, so the wait then takes its full time.
 
 use super::subscribers::{KnownLeader, LeaderGuard, LeaderGuards};
-use crate::env::NodeId;
-use crate::server::host::{Changes, Mutex};
-use aidb_engine::internal::SortedMap;
+use crate::host::{Changes, Mutex};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::NodeId;
 
 /// This node's resumable connections, and the nodes whose connections have all resumed.
 #[derive(Default)]

@@ -17,13 +17,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
 use super::format::{ConnectionId, KILLED_PART};
-use crate::base::Result;
-use crate::command::db::format::RECEIPT_KEYS;
-use crate::command::store::Store;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
-use crate::server::host::{Changes, HostEnv, Mutex};
+use crate::host::{Changes, HostEnv, Mutex};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
+use aidb_redis::command::db::format::RECEIPT_KEYS;
+use aidb_redis::command::store::Store;
 
 /// A deletion batch takes no further connection beyond this size.
 const DELETION_BYTES_MAX: usize = 4 << 20;

@@ -54,10 +54,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
-use crate::command::db::format::RECEIPT_KEYS;
-use crate::env::NodeId;
-use crate::replication::ReplicationId;
+use aidb_engine::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
+use aidb_engine::env::NodeId;
+use aidb_redis::command::db::format::RECEIPT_KEYS;
+use aidb_redis::replication::ReplicationId;
 
 /// Maximum size of a session's state log.
 pub(crate) const STATE_BYTES_MAX: usize = 4 << 20;

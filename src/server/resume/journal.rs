@@ -19,15 +19,15 @@ use std::sync::Arc;
 
 use super::attachments::Attachment;
 use super::format::{KILLED_PART, Receipt, ResumePoint, put_segment, segment_bytes_until};
-use crate::base::Result;
-use crate::command::db::{BlockedClient, WaiterReceipt};
-use crate::command::store::Store;
-use crate::command::{Batch, Message};
-use crate::env::Env;
-use crate::planted;
-use crate::resp::Encoder;
-use crate::server::host::HostEnv;
-use aidb_engine::internal::SharedSort;
+use crate::host::HostEnv;
+use aidb_engine::base::Result;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::{BlockedClient, WaiterReceipt};
+use aidb_redis::command::store::Store;
+use aidb_redis::command::{Batch, Message};
+use aidb_redis::resp::Encoder;
 
 /// Maximum size of the unacknowledged replies that are kept for the next receipt.
 const BACKLOG_BYTES_MAX: usize = 64 << 10;

@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use crate::env::Mono;
-use crate::server::clients::Client;
-use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
-use crate::server::host::Mutex;
+use crate::clients::Client;
+use crate::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
+use crate::host::Mutex;
+use aidb_engine::env::Mono;
 
 /// Maximum size of the remembered filters. The oldest are dropped first.
 const BYTES_MAX: usize = 256 << 10;

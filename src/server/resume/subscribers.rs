@@ -4,7 +4,7 @@
 //! a leader change, it keeps reporting to all nodes that some are moving, until all have resumed or closed. Meanwhile
 //! the leader holds back the requests that may count subscribers.
 //!
-//! Reports may be late or lost. The [handover](crate::server::publisher) then closes a subscriber that `PUBLISH` has
+//! Reports may be late or lost. The [handover](crate::publisher) then closes a subscriber that `PUBLISH` has
 //! left out of its count.
 
 use std::sync::atomic::AtomicBool;
@@ -12,9 +12,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::env::{Env, NodeId};
-use crate::planted;
-use crate::server::host::{Changes, HostEnv, Instant, Mutex, timeout_at};
+use crate::host::{Changes, HostEnv, Instant, Mutex, timeout_at};
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
 
 /// How long a report holds unless it is repeated or withdrawn.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);

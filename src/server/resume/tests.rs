@@ -9,11 +9,11 @@ use proptest::prelude::*;
 use super::attachments::Attachments;
 use super::format::*;
 use super::journal::Journal;
-use crate::command::MemoryStore;
-use crate::command::store::Store;
-use crate::env::NodeId;
-use crate::lsm::WriteBatch;
-use crate::server::host::HostEnv;
+use crate::host::HostEnv;
+use aidb_engine::env::NodeId;
+use aidb_engine::lsm::WriteBatch;
+use aidb_redis::command::MemoryStore;
+use aidb_redis::command::store::Store;
 
 const ID: ConnectionId = ConnectionId { node: NodeId(3), incarnation: 7, number: 300 };
 
@@ -125,7 +125,7 @@ fn a_report_of_arrivals_extends_a_notice_that_earlier_releases_know() {
 
 #[test]
 fn library_positions_keep_their_bytes() {
-    let answer = NodeNotice::LibrariesAt { id: crate::replication::ReplicationId([7; 20]), offset: 300 };
+    let answer = NodeNotice::LibrariesAt { id: aidb_redis::replication::ReplicationId([7; 20]), offset: 300 };
     let data = [&[7; 20][..], &[0xac, 0x02]].concat();
     assert_eq!(NodeNotice::decode(23, &data[..20]), None);
     for (notice, kind, data) in [(NodeNotice::WhereAreLibraries, 22, Vec::new()), (answer, 23, data)] {

@@ -10,9 +10,9 @@ use mlua::{Lua, Table, Value, Variadic};
 use super::host::HostSlot;
 use super::sha1;
 use super::vm::{Control, Raised, define, number_at, script_line, text_of};
-use crate::env::Env;
-use crate::server::host::HostEnv;
-use crate::server::table::REDIS_VERSION;
+use crate::host::HostEnv;
+use crate::table::REDIS_VERSION;
+use aidb_engine::env::Env;
 
 type Args = Variadic<Value>;
 

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::sha1;
-use crate::server::words::split;
+use crate::words::split;
 #[cfg(target_os = "linux")]
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::sort::SharedSort;
 
 const EVALUATED_MAX: usize = 500;
 /// The memory of a cached script besides its source.

@@ -7,12 +7,11 @@
 use std::sync::atomic::Ordering;
 
 use super::vm::{Control, ENDED, MEMORY_BYTES_MAX, Vm, hook_instructions};
-use crate::base::memory_pool::ProcessMemory;
-use crate::command::Outcome;
-use crate::command::db::Ctx;
-use crate::command::request_memory::RequestMemory;
-use aidb_command::internal::{CtxExt, Stopped};
-use aidb_engine::internal::ProcessMemoryExt;
+use aidb_engine::base::memory_pool::ProcessMemory;
+use aidb_redis::command::Outcome;
+use aidb_redis::command::db::Ctx;
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::request_memory::RequestMemory;
 
 /// A state may always grow by this much, which covers small scripts and their garbage.
 const FREE_BYTES: usize = 1 << 20;

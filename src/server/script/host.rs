@@ -21,9 +21,9 @@ use super::api::error_table;
 use super::reply::{self, ReplyWriter};
 use super::stack::{Item, Stack};
 use super::vm::{Control, ErrorReply, raise};
-use crate::env::{Env, Mono};
-use crate::resp::{Encoder, spell};
-use crate::server::host::HostEnv;
+use crate::host::HostEnv;
+use aidb_engine::env::{Env, Mono};
+use aidb_redis::resp::{Encoder, spell};
 
 /// A call's arguments, or an error reply if they are missing or invalid.
 pub(super) type Words<'a, 'w> = Result<&'a mut [&'w [u8]], &'static str>;
@@ -273,7 +273,7 @@ unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::script::vm::Vm;
+    use crate::script::vm::Vm;
 
     /// A host that echoes the first argument, and panics on ACL checks.
     struct Echo;

@@ -21,15 +21,14 @@ use super::Scripts;
 use super::body::FLAGS;
 use super::library_set::{Edit, Libraries};
 use super::vm::{Raised, Vm, define_with, text_of};
-use crate::base::ErrorKind;
-use crate::command::db::format::{decode_library, function_keys};
-use crate::command::store::Store;
-use crate::command::{Databases, Failure};
-use crate::lsm::WriteBatch;
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::words::split;
-use aidb_command::internal::DatabasesExt;
-use aidb_engine::internal::SharedSort;
+use crate::host::{HostEnv, Mutex};
+use crate::words::split;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::lsm::WriteBatch;
+use aidb_redis::command::db::format::{decode_library, function_keys};
+use aidb_redis::command::store::Store;
+use aidb_redis::command::{Databases, Failure};
 
 /// The reply to deleting a library that does not exist.
 pub(crate) const NOT_FOUND: &str = "ERR Library not found";
@@ -98,13 +97,13 @@ impl Scripts {
     ///
     /// # Errors
     /// Fails on a storage error.
-    pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
+    pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> aidb_engine::base::Result<()> {
         let _guard = self.updating.lock();
         self.catch_up(databases)
     }
 
     /// The caller must hold `updating`.
-    fn catch_up(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
+    fn catch_up(&self, databases: &Databases<HostEnv>) -> aidb_engine::base::Result<()> {
         let changes = databases.library_changes();
         self.load_from(databases.store())?;
         self.loaded_changes.store(changes, Ordering::Release);
@@ -118,13 +117,13 @@ impl Scripts {
 
     /// Like [`open`](Self::open), but reads from `store`.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
-    pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
+    pub(crate) fn read(&self, store: &dyn Store) -> aidb_engine::base::Result<()> {
         let _guard = self.updating.lock();
         self.load_from(store)
     }
 
     /// The caller must hold `updating`.
-    fn load_from(&self, store: &dyn Store) -> crate::base::Result<()> {
+    fn load_from(&self, store: &dyn Store) -> aidb_engine::base::Result<()> {
         let (low, high) = function_keys();
         let before = self.loaded_libraries();
         let mut libraries = Libraries::default();

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::library::{Function, Library, NOT_FOUND};
-use crate::command::db::format::{encode_library, function_key};
-use crate::env::{Env, Mono};
-use crate::lsm::WriteBatch;
-use crate::server::host::HostEnv;
-use aidb_engine::internal::SortedMap;
+use crate::host::HostEnv;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::lsm::WriteBatch;
+use aidb_redis::command::db::format::{encode_library, function_key};
 
 /// How long a cluster node treats a repeated library deletion as a success.
 const REPEAT_WINDOW: Duration = Duration::from_secs(10);

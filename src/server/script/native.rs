@@ -18,8 +18,8 @@ use super::host::{HostSlot, closure};
 use super::json;
 use super::stack::{Item, Stack};
 use super::vm::{Control, PRELUDE_NAME};
-use crate::env::Env;
-use crate::server::host::{HostEnv, Mutex};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::Env;
 
 /// Maximum buffer capacity retained between calls.
 const RETAINED_BYTES_MAX: usize = 16 << 10;

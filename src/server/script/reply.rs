@@ -17,9 +17,9 @@ use std::ffi::c_int;
 
 use super::host::Host;
 use super::stack::{Item, Stack, TOP};
-use crate::command::number::parse_integer;
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::resp::Encoder;
+use aidb_redis::command::number::parse_integer;
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
+use aidb_redis::resp::Encoder;
 
 /// Maximum table nesting depth in a reply.
 const DEPTH_MAX: usize = 200;

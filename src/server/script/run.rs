@@ -16,18 +16,21 @@ use super::host::{CallError, Given, Host, Invocation, Words};
 use super::snapshot::ScriptSnapshot;
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
-use crate::command::db::{Called, Ctx, bytes_of};
-use crate::command::registry::{
-    self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
+use crate::host;
+use crate::host::{HostEnv, Runtime};
+use crate::table::{Dispatch, HandlerId, Registered};
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::planted;
+use aidb_redis::command;
+use aidb_redis::command::db::{Called, Ctx, bytes_of};
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::registry::tags::{PUBLISHES, READS_CLOCK};
+use aidb_redis::command::registry::{
+    BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::command::{self, Failure, Outcome, refusals};
-use crate::env::{Env, Mono};
-use crate::planted;
-use crate::resp::{Encoder, Protocol};
-use crate::server::host::{self, HostEnv, Runtime};
-use crate::server::table::{Dispatch, HandlerId, Registered};
-use aidb_command::internal::{CtxExt, FailureExt, PUBLISHES, READS_CLOCK, SpecExt, Stopped};
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
+use aidb_redis::command::{Failure, Outcome, refusals, registry};
+use aidb_redis::resp::{Encoder, Protocol};
 
 type Command = registry::Command<command::CommandFn>;
 

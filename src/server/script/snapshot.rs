@@ -9,11 +9,10 @@ use std::sync::Arc;
 use super::Scripts;
 use super::body::Body;
 use super::library_set::{Edit, Libraries};
-use crate::command::db::Ctx;
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::{HostEnv, Mutex};
-use aidb_command::internal::CtxExt;
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::Ctx;
 
 const DIGEST_BYTES: usize = 40;
 

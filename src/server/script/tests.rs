@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use super::vm::End;
-use crate::command::db::format::function_key;
-use crate::command::replica::{StreamApplier, Target};
-use crate::command::{Context, Plan, Replayer};
-use crate::env::{Env, StdEnv};
-use crate::persistence::append_only::format::put_command;
-use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
-use crate::replication::{History, ReplicationId, StreamPosition};
-use crate::resp::Protocol;
-use crate::server::Server;
-use crate::server::auth::Principal;
-use crate::server::commands::{COMMANDS, SessionState, find_data};
-use crate::server::config::Config;
-use crate::server::host::HostEnv;
-use crate::server::storage::run::{Admission, Caller, CommandRun, Observers};
-use crate::server::table::Dispatch;
-use crate::server::table::request::Request;
+use crate::Server;
+use crate::auth::Principal;
+use crate::commands::{COMMANDS, SessionState, find_data};
+use crate::config::Config;
+use crate::host::HostEnv;
+use crate::storage::run::{Admission, Caller, CommandRun, Observers};
+use crate::table::Dispatch;
+use crate::table::request::Request;
+use aidb_engine::env::{Env, StdEnv};
+use aidb_redis::command::db::format::function_key;
+use aidb_redis::command::replica::{StreamApplier, Target};
+use aidb_redis::command::{Context, Plan, Replayer};
+use aidb_redis::persistence::append_only::format::put_command;
+use aidb_redis::persistence::append_only::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
+use aidb_redis::replication::{History, ReplicationId, StreamPosition};
+use aidb_redis::resp::Protocol;
 
 /// A client without a socket.
 struct Client {
@@ -352,7 +352,7 @@ async fn a_snapshot_beside_an_endless_script_lacks_its_changes() {
     let server = server(|config| config.set("busy-reply-threshold", "1").expect("known"));
     let mut client = Client::of(&server);
     client.eval("for n = 1, 1000 do redis.call('hset', 'large', n, 'old') end");
-    let digest = || crate::command::dump::digest(&server.backend.databases().freeze(0).unwrap()).unwrap();
+    let digest = || aidb_redis::command::dump::digest(&server.backend.databases().freeze(0).unwrap()).unwrap();
     let before = digest();
     let busy = server.clone();
     let script = "redis.call('hset', KEYS[1], 1, 'new') redis.call('hdel', KEYS[1], 2) while true do end";
@@ -400,7 +400,7 @@ async fn command_log_includes_script_calls() {
         "redis.call('sadd', 's', 'a') redis.pcall('incr', 's') redis.call('spop', 's') redis.call('set', 'k', 1)",
     );
     client.eval("redis.call('set', 'gone', 1) error('no')");
-    let log = load_aof(dir.path().join("log/appendonly.aof.1.incr.aof")).expect("a whole log");
+    let log = load_aof(&StdEnv, dir.path().join("log/appendonly.aof.1.incr.aof")).expect("a whole log");
     let lines: Vec<String> = log.iter().map(|command| command.join(" ")).collect();
     assert_eq!(lines.join(";"), "SELECT 0;MULTI;sadd s a;SREM s a;set k 1;EXEC");
 }

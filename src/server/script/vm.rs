@@ -21,12 +21,12 @@ use super::host::{HostSlot, Invocation};
 use super::library::Library;
 use super::native::{Natives, bad_argument};
 use super::{api, bits, json, msgpack, pack, standard};
-use crate::base::hash::{Map, scatter};
-use crate::base::memory_pool::ProcessMemory;
-use crate::env::{Env, Mono};
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::os::allocator;
-use aidb_engine::internal::SortedMap;
+use crate::host::{HostEnv, Mutex};
+use crate::os::allocator;
+use aidb_engine::base::hash::{Map, scatter};
+use aidb_engine::base::memory_pool::ProcessMemory;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, Mono};
 
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// The longest source that is compiled. Lua's lexer overflows an integer on a token of 1 GiB (CVE-2025-46819).

@@ -2,16 +2,16 @@
 //! ([`authorize`]).
 
 use super::cluster_routing;
-use crate::command::Failure;
-use crate::command::registry::{DENYOOM, NO_AUTH, REACHES};
-use crate::server::Server;
-use crate::server::auth::Access;
-use crate::server::commands::state::Replies;
-use crate::server::commands::{Flow, SessionState, Wait, subscribe, transaction};
-use crate::server::script::changes_data;
-use crate::server::table::request::{Request, Requests};
-use crate::server::table::{Dispatch, HandlerId, Registered};
-use aidb_command::internal::{RUNS_QUEUE, SpecExt, UNQUEUED};
+use crate::Server;
+use crate::auth::Access;
+use crate::commands::state::Replies;
+use crate::commands::{Flow, SessionState, Wait, subscribe, transaction};
+use crate::script::changes_data;
+use crate::table::request::{Request, Requests};
+use crate::table::{Dispatch, HandlerId, Registered};
+use aidb_redis::command::Failure;
+use aidb_redis::command::registry::tags::{RUNS_QUEUE, UNQUEUED};
+use aidb_redis::command::registry::{DENYOOM, NO_AUTH, REACHES};
 
 /// The next requests to execute together.
 pub(super) enum Unit {

@@ -10,14 +10,14 @@
 //! | `RANDOMKEY` | that of one group, chosen with a probability in proportion to its keys |
 //! | `FLUSHALL`, `FLUSHDB` | `OK`, or the first error |
 
-use crate::base::hash::scatter;
-use crate::command::Plan;
-use crate::command::number::parse_cursor;
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::commands::transaction::LACKS_MEMORY;
-use crate::server::commands::{SessionState, Wait};
-use crate::server::table::request::{Request, Requests};
+use crate::Server;
+use crate::commands::transaction::LACKS_MEMORY;
+use crate::commands::{SessionState, Wait};
+use crate::table::request::{Request, Requests};
+use aidb_engine::base::hash::scatter;
+use aidb_redis::command::Plan;
+use aidb_redis::command::number::parse_cursor;
+use aidb_redis::resp::Encoder;
 
 /// Executes a request in `groups`, in ascending order, and appends one reply. Returns whether data was written, or
 /// what the request has to wait for if it has no reply yet.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes};
 
 use super::Session;
-use crate::command::db::Observed;
+use aidb_redis::command::db::Observed;
 
 const CHUNK_BYTES: usize = 64 << 10;
 

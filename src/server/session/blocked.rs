@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use super::{Parked, Session};
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::call;
-use crate::server::commands::subscribe;
-use crate::server::host::{HostEnv, Instant};
-use crate::server::storage::run::BlockedRequest;
+use crate::clients::call;
+use crate::commands::subscribe;
+use crate::host::{HostEnv, Instant};
+use crate::storage::run::BlockedRequest;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// When a blocked request times out, if it ever does.
 #[derive(Clone, Copy)]

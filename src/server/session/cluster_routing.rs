@@ -27,24 +27,24 @@
 
 use std::ops::Range;
 
-use crate::command::registry::{ADMIN, Spec, WHOLE, WRITE};
-use crate::command::slot::{SLOTS, part_of, slot, slots_of};
-use crate::env::Env;
-use crate::planted;
-use crate::resp::Encoder;
-use crate::server::Server;
-use crate::server::cluster::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::commands::{SessionState, integer, transaction};
-use crate::server::config::setting;
-use crate::server::host::HostEnv;
-use crate::server::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
-use crate::server::storage::run::BlockedRequest;
-use crate::server::table::request::Request;
-use crate::server::table::{Dispatch, Registered};
-use aidb_command::internal::{
-    CROSS_DATABASE, LOGIN, NEEDS_LEASE, NO_LEASE, RUNS_QUEUE, STOPS_SERVER, SUBSCRIPTION, SpecExt,
+use crate::Server;
+use crate::cluster::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::commands::{SessionState, integer, transaction};
+use crate::config::setting;
+use crate::host::HostEnv;
+use crate::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
+use crate::storage::run::BlockedRequest;
+use crate::table::request::Request;
+use crate::table::{Dispatch, Registered};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::tags::{
+    CROSS_DATABASE, LOGIN, NEEDS_LEASE, NO_LEASE, RUNS_QUEUE, STOPS_SERVER, SUBSCRIPTION,
 };
+use aidb_redis::command::registry::{ADMIN, Spec, WHOLE, WRITE};
+use aidb_redis::command::slot::{SLOTS, part_of, slot, slots_of};
+use aidb_redis::resp::Encoder;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The reply to a node-wide request if another node took over some of the slots while it ran.
@@ -558,7 +558,7 @@ impl LeaderBinding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::commands::COMMANDS;
+    use crate::commands::COMMANDS;
 
     fn scope(request: &str, before: SlotScope) -> Result<SlotScope, RouteError> {
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();

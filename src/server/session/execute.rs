@@ -17,26 +17,27 @@ use std::time::Duration;
 use super::admission::{self, Unit};
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use super::{all_slots, resumable};
-use crate::base::Error;
-use crate::command::Plan;
-use crate::command::db::Called;
-use crate::command::registry::REACHES;
-use crate::env::Env;
-use crate::resp::{Encoder, Parser};
-use crate::server::Server;
-use crate::server::clients::Client;
-use crate::server::commands::observe::{self, Execution};
-use crate::server::commands::state::Replies;
-use crate::server::commands::task::Task;
-use crate::server::commands::{COMMANDS, Flow, SessionState, Wait};
-use crate::server::host::run_blocking;
-use crate::server::metrics::stats::Calls;
-use crate::server::storage::blocking::{LONG, prefetch};
-use crate::server::storage::lock_wait::Turn;
-use crate::server::storage::run::{Admission, BlockedRequest, Caller, CommandRun, Observers, RunCost, RunReport};
-use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
-use crate::server::table::{HandlerId, Registered};
-use aidb_command::internal::{FLUSHES_ALL, RUNS_QUEUE, SpecExt, Stopped};
+use crate::Server;
+use crate::clients::Client;
+use crate::commands::observe::Execution;
+use crate::commands::state::Replies;
+use crate::commands::task::Task;
+use crate::commands::{COMMANDS, Flow, SessionState, Wait, observe};
+use crate::host::run_blocking;
+use crate::metrics::stats::Calls;
+use crate::storage::blocking::{LONG, prefetch};
+use crate::storage::lock_wait::Turn;
+use crate::storage::run::{Admission, BlockedRequest, Caller, CommandRun, Observers, RunCost, RunReport};
+use crate::table::request::{BATCH_BYTES_MAX, Request, Requests};
+use crate::table::{HandlerId, Registered};
+use aidb_engine::base::Error;
+use aidb_engine::env::Env;
+use aidb_redis::command::Plan;
+use aidb_redis::command::db::Called;
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::registry::REACHES;
+use aidb_redis::command::registry::tags::{FLUSHES_ALL, RUNS_QUEUE};
+use aidb_redis::resp::{Encoder, Parser};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
@@ -598,7 +599,7 @@ fn recycle<'b>(mut list: Vec<&[u8]>) -> Vec<&'b [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Protocol;
+    use aidb_redis::resp::Protocol;
 
     #[test]
     fn only_the_replies_to_writes_are_replaced() {

@@ -4,8 +4,8 @@
 //! memory unless executing the requests that it already has will make room.
 
 use super::{KEPT_BYTES_MAX, READ_BYTES_BUSY, Session};
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::server::storage::pressure::Demand;
+use crate::storage::pressure::Demand;
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
 
 /// The input buffer grows to this size without a reservation, unless such buffers have overdrawn the pool.
 const SMALL_INPUT_BYTES: usize = 64 << 10;

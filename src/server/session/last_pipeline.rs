@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{Parked, Session};
-use crate::env::Env;
-use crate::server::clients::Client;
-use crate::server::host::{HostEnv, Instant, timeout_at};
+use crate::clients::Client;
+use crate::host::{HostEnv, Instant, timeout_at};
+use aidb_engine::env::Env;
 
 /// The pause that ends a pipeline.
 const QUIET_TIME: Duration = Duration::from_millis(100);

@@ -9,15 +9,15 @@
 //! `concurrent_readers_stay_within_the_pool`.
 
 use super::{KEPT_BYTES_MAX, Parked, READ_BYTES_BUSY, Session, execute};
-use crate::command::request_memory::SMALL_BYTES_MAX;
-use crate::env::Env;
-use crate::planted;
-use crate::server::commands::{Flow, Wait, transaction};
-use crate::server::host::HostEnv;
-use crate::server::storage::footprint::Footprint;
-use crate::server::storage::pressure::{Demand, Grant};
-use crate::server::table::request::BATCH_BYTES_MAX;
-use aidb_command::internal::{SpecExt, UNQUEUED};
+use crate::commands::{Flow, Wait, transaction};
+use crate::host::HostEnv;
+use crate::storage::footprint::Footprint;
+use crate::storage::pressure::{Demand, Grant};
+use crate::table::request::BATCH_BYTES_MAX;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::tags::UNQUEUED;
+use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
 
 /// Buffers are charged in multiples of this size, rounded down, so that most batches leave the pool untouched.
 const GRANULE_BYTES: usize = 16 << 10;

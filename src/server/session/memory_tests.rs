@@ -3,11 +3,10 @@
 use super::tests::{Talk, server};
 use super::waiting_tests::Peer;
 use super::*;
-use crate::env::{Disk, DiskFile, OpenMode};
-use crate::server::config::Config;
-use crate::server::host::sleep;
-use crate::server::storage::snapshots;
-use aidb_engine::internal::EngineExt;
+use crate::config::Config;
+use crate::host::sleep;
+use crate::storage::snapshots;
+use aidb_engine::env::{Disk, DiskFile, OpenMode};
 
 const MIB: usize = 1 << 20;
 
@@ -75,9 +74,9 @@ async fn concurrent_readers_stay_within_the_pool() {
 
     #[cfg(debug_assertions)]
     {
-        crate::env::plant("server_replies_uncharged");
+        aidb_engine::env::plant("server_replies_uncharged");
         assert!(unread_reply_bytes(&server_with_pool(8 * MIB - 1)).await >= 8 * MIB);
-        crate::env::plant("");
+        aidb_engine::env::plant("");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The additions to a session whose connection can be [resumed](crate::server::resume) on another leader.
+//! The additions to a session whose connection can be [resumed](crate::resume) on another leader.
 //!
 //! Such a session has a framed [`Transport`], and ends in one of three ways:
 //! - It *closes* the connection, for the same reasons as any session.
@@ -17,22 +17,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::{CLOSE_TIME, Parked, Session, Transport};
-use crate::command::db::AttachmentEvent;
-use crate::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
-use crate::env::{Env, NodeId};
-use crate::planted;
-use crate::server::Server;
-use crate::server::clients::{Client, call};
-use crate::server::commands::{Flow, SessionState, Wait};
-use crate::server::host::{HostEnv, Instant, timeout, timeout_at};
-use crate::server::resume::KEPT_INPUT_BYTES_MAX;
-use crate::server::resume::format::{Blocked, OutputHead, SavedState};
-use crate::server::resume::journal::{Journal, unsent_bytes};
-use crate::server::storage::leadership::{LeaderTerm, term_number};
-use crate::server::storage::run::BlockedRequest;
-use crate::server::table::request::{Request, Requests};
-use crate::server::table::{Dispatch, Registered};
-use aidb_command::internal::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SUBSCRIPTION, SpecExt, TO_SHARD, UNREPEATABLE};
+use crate::Server;
+use crate::clients::{Client, call};
+use crate::commands::{Flow, SessionState, Wait};
+use crate::host::{HostEnv, Instant, timeout, timeout_at};
+use crate::resume::KEPT_INPUT_BYTES_MAX;
+use crate::resume::format::{Blocked, OutputHead, SavedState};
+use crate::resume::journal::{Journal, unsent_bytes};
+use crate::storage::leadership::{LeaderTerm, term_number};
+use crate::storage::run::BlockedRequest;
+use crate::table::request::{Request, Requests};
+use crate::table::{Dispatch, Registered};
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
+use aidb_redis::command::db::AttachmentEvent;
+use aidb_redis::command::registry::tags::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SUBSCRIPTION, TO_SHARD, UNREPEATABLE};
+use aidb_redis::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
 
 /// How long a subscriber waits for a leadership transfer to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! The order of messages and replies, tested without a connection.
 
 use super::*;
-use crate::server::commands::COMMANDS;
-use crate::server::config::Config;
-use crate::server::table::Dispatch;
-use crate::server::table::request::BATCH_BYTES_MAX;
+use crate::commands::COMMANDS;
+use crate::config::Config;
+use crate::table::Dispatch;
+use crate::table::request::BATCH_BYTES_MAX;
 
 /// A session whose requests the test executes.
 pub(crate) struct Talk {
@@ -224,11 +224,11 @@ async fn any_stream_can_carry_a_session() {
 async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
     /// Far more scheduler turns than a reply needs.
     const TURNS_MAX: usize = 10_000;
-    let secrets = crate::server::ClusterSecrets::parse(&"secret ".repeat(5)).unwrap();
+    let secrets = crate::ClusterSecrets::parse(&"secret ".repeat(5)).unwrap();
     let (ours, theirs) = tokio::io::duplex(16 << 10);
     let accepting = tokio_rustls::TlsAcceptor::from(secrets.server_config().unwrap()).accept(theirs);
     let connector = tokio_rustls::TlsConnector::from(secrets.client_config().unwrap());
-    let connecting = connector.connect(crate::server::ClusterSecrets::server_name(), ours);
+    let connecting = connector.connect(crate::ClusterSecrets::server_name(), ours);
     let (theirs, mut ours) = tokio::try_join!(accepting, connecting).unwrap();
     let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
     let session = tokio::spawn(serve(server.clone(), registration, theirs));
@@ -262,13 +262,13 @@ async fn replies_of_all_sizes_arrive_over_tls() {
     let server = server();
     let mut writer = Talk::begin(&server);
     for bug in ["", "tls_unflushed"] {
-        crate::env::plant(bug);
+        aidb_engine::env::plant(bug);
         let mut lost = 0;
         for len in (1..300_000).step_by(9_973) {
             writer.say(&format!("DEL value\nSETRANGE value {} x", len - 1));
             lost += usize::from(!arrives_over_tls(&server, len).await);
         }
-        crate::env::plant("");
+        aidb_engine::env::plant("");
         assert_eq!(lost > 0, !bug.is_empty(), "{lost} replies are lost with the bug \"{bug}\"");
     }
 }
@@ -278,7 +278,7 @@ fn session_task_is_small() {
     fn bytes<F>(_: impl Fn(Arc<Server>, Registration, tokio::io::Empty) -> F) -> usize {
         size_of::<F>()
     }
-    let task = bytes(crate::server::net::node::serve_client);
+    let task = bytes(crate::net::node::serve_client);
     assert!(task <= 3584, "{task} bytes");
 }
 

@@ -8,9 +8,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use super::{Parked, READ_BYTES_MIN, Session};
-use crate::resp::{Limits, Parser};
-use crate::server::config::setting;
-use crate::server::host::sleep;
+use crate::config::setting;
+use crate::host::sleep;
+use aidb_redis::resp::{Limits, Parser};
 
 const PERIOD: Duration = Duration::from_secs(1);
 

@@ -21,19 +21,19 @@ use tokio::io::{AsyncWrite, WriteHalf};
 
 use super::Session;
 use super::blocked::KeyTimer;
-use crate::env::Env;
-use crate::planted;
-use crate::server::Server;
-use crate::server::clients::call;
-use crate::server::commands::task::{self, Task};
-use crate::server::commands::wait::Copies;
-use crate::server::commands::{Wait, observe, transaction};
-use crate::server::error::ReplyError;
-use crate::server::host::{HostEnv, Instant, sleep, sleep_until, unblock};
-use crate::server::resume::attachments::Attachment;
-use crate::server::storage::lock_wait::Turn;
-use crate::server::storage::pressure::{Demand, Grant};
-use crate::server::storage::run::BlockedRequest;
+use crate::Server;
+use crate::clients::call;
+use crate::commands::task::Task;
+use crate::commands::wait::Copies;
+use crate::commands::{Wait, observe, task, transaction};
+use crate::error::ReplyError;
+use crate::host::{HostEnv, Instant, sleep, sleep_until, unblock};
+use crate::resume::attachments::Attachment;
+use crate::storage::lock_wait::Turn;
+use crate::storage::pressure::{Demand, Grant};
+use crate::storage::run::BlockedRequest;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// Minimum wait for locks before replying BUSY, so that briefly held locks do not cause that error.
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);

@@ -5,9 +5,9 @@ use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
 
 use super::tests::{Talk, server};
 use super::*;
-use crate::command::{Batch, Context, Plan};
-use crate::server::clients::Client;
-use crate::server::table::request::BATCH_BYTES_MAX;
+use crate::clients::Client;
+use crate::table::request::BATCH_BYTES_MAX;
+use aidb_redis::command::{Batch, Context, Plan};
 
 /// A connection whose session runs as a task.
 pub(super) struct Peer {
@@ -80,7 +80,7 @@ async fn a_script_shares_a_batch_only_once_it_is_known_to_be_quick() {
     let mut args = Vec::new();
     let list: Vec<_> =
         (0..3).map(|at| execute::request(&server, parser.request(at, &input).iter(), &mut args)).collect();
-    let requests = crate::server::table::request::Requests { list: &list, args: &args };
+    let requests = crate::table::request::Requests { list: &list, args: &args };
     let together = |talk: &mut Talk| match admission::authorize(&server, &mut talk.state, requests, true) {
         Ok(admission::Unit::Data(count)) => count,
         _ => panic!("data commands are refused"),
@@ -119,9 +119,9 @@ async fn a_killed_worker_takes_no_job() {
         worker.until(Client::is_blocked).await;
 
         // The worker's session cannot run in between.
-        crate::env::plant(bug);
+        aidb_engine::env::plant(bug);
         let replies = operator.say(&format!("CLIENT KILL ID {}\nRPUSH jobs one\nDEL jobs", worker.client.id));
-        crate::env::plant("");
+        aidb_engine::env::plant("");
         assert_eq!(replies, format!(":1 :1 :{left} "));
     }
 }

@@ -17,17 +17,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_command::internal::{LogEnd, TailPolicy, load_log};
+use aidb_redis::command::append_only::load_with as load_log;
+use aidb_redis::persistence::append_only::load::{LogEnd, TailPolicy};
 
 use super::dataset::Dataset;
-use crate::base::{Error, ErrorKind, Result};
-use crate::command::Databases;
-use crate::command::append_only::{self, LoadedLog};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono};
-use crate::persistence::append_only::{Files, LogPaths};
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Mutex};
+use crate::config::{Config, EngineKind, setting};
+use crate::error::ServerError;
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, Mono};
+use aidb_redis::command::append_only::LoadedLog;
+use aidb_redis::command::{Databases, append_only};
+use aidb_redis::persistence::append_only::{Files, LogPaths};
 
 /// The polling interval while waiting for another rewrite.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -19,29 +19,28 @@ use super::opening::{cache_bytes, open_engine, open_error};
 use super::resync_room::Resyncs;
 use super::run::{BlockedRequest, CommandRun, RunReport, data_command, locked_out};
 use super::syncer::Syncer;
-use crate::base::{Error, ErrorKind, Result};
-use crate::command::db::{CommitFailure, Common, KeyLocks};
-use crate::command::eviction::MaxMemory;
-use crate::command::registry::WHOLE;
-use crate::command::slot::{part_of, slot, slots_of};
-use crate::command::store::Store;
-use crate::command::string::format::CHUNK_BYTES;
-use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, take_device_reads};
-use crate::lsm::set_aside::SetAside;
-use crate::lsm::{Engine, Options, Statistics};
-use crate::planted;
-use crate::resp::Encoder;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::metrics::latency::LatencyLog;
-use crate::server::metrics::stats::Stats;
-use crate::server::os::{allocator, system_memory};
-use crate::server::script::Scripts;
-use crate::server::table::request::Request;
-use aidb_command::internal::Stopped;
-use aidb_engine::internal::EngineExt;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{HostEnv, Mutex};
+use crate::metrics::latency::LatencyLog;
+use crate::metrics::stats::Stats;
+use crate::os::{allocator, system_memory};
+use crate::script::Scripts;
+use crate::table::request::Request;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Env, take_device_reads};
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::lsm::{Engine, Options, Statistics};
+use aidb_engine::planted;
+use aidb_redis::command::db::{CommitFailure, Common, KeyLocks};
+use aidb_redis::command::eviction::MaxMemory;
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::registry::WHOLE;
+use aidb_redis::command::slot::{part_of, slot, slots_of};
+use aidb_redis::command::store::Store;
+use aidb_redis::command::string::format::CHUNK_BYTES;
+use aidb_redis::command::{Context, Databases, EngineStore, MemoryStore, Plan};
+use aidb_redis::resp::Encoder;
 
 /// All databases, over the chosen store.
 pub(crate) struct Backend {
@@ -467,7 +466,7 @@ impl Backend {
     }
 
     /// Returns the event counters of the command layer.
-    pub(crate) fn stats(&self) -> &crate::command::db::Stats {
+    pub(crate) fn stats(&self) -> &aidb_redis::command::db::Stats {
         self.databases().stats()
     }
 

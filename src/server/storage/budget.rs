@@ -23,13 +23,13 @@
 //! consists of *companions* (cached per-collection state), client buffers, Lua, the Raft log and any remaining
 //! allocator pages. Small containers also limit the thread count.
 
-use crate::env::Env;
-use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
-use crate::planted;
-use crate::server::config::{Config, EngineKind};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Runtime};
-use crate::server::os::{allocator, system_memory};
+use crate::config::{Config, EngineKind};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Runtime};
+use crate::os::{allocator, system_memory};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{MEMORY_BYTES_MIN, Statistics};
+use aidb_engine::planted;
 
 /// The smallest process memory limit that the disk engine supports.
 const ALLOWED_BYTES_MIN: u64 = 32 << 20;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::base::ErrorKind;
-use crate::lsm::Engine;
-use crate::server::host::{Host, HostEnv, Mutex, Runtime};
+use crate::host::{Host, HostEnv, Mutex, Runtime};
+use aidb_engine::base::ErrorKind;
+use aidb_engine::lsm::Engine;
 
 /// The progress of the current or most recent compaction.
 #[derive(Clone, Debug, Default)]

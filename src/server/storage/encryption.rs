@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use aidb_command::internal::{DatabasesExt, uncovered_files};
+use aidb_redis::repository::key_rotation::uncovered_files;
 
 use super::backend::Backend;
-use crate::lsm::Engine;
-use crate::server::config::external::keys;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, Latch};
+use crate::config::external::keys;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{HostEnv, Latch};
+use aidb_engine::lsm::Engine;
 
 /// Returns whether new files are encrypted. The key 0 stands for no encryption.
 fn encrypts(config: &Config) -> Result<bool, ServerError> {

@@ -4,10 +4,10 @@
 //! the command runs.
 
 use super::backend::Backend;
-use crate::command::db::bytes_of;
-use crate::command::registry::{DENYOOM, HASH, LIST, SET, SORTED_SET, STRING, Spec};
-use crate::server::clients::pubsub::{ChannelKind, PubSub};
-use aidb_command::internal::{PUBLISHES, REENCODES, SpecExt, TO_SHARD};
+use crate::clients::pubsub::{ChannelKind, PubSub};
+use aidb_redis::command::db::bytes_of;
+use aidb_redis::command::registry::tags::{PUBLISHES, REENCODES, TO_SHARD};
+use aidb_redis::command::registry::{DENYOOM, HASH, LIST, SET, SORTED_SET, STRING, Spec};
 
 /// The largest [overhead](Footprint::stored_arg_bytes) of an argument that may become a key or an element.
 const STORED_ARG_BYTES_MAX: usize = 288;

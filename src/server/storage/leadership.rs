@@ -1,7 +1,7 @@
 //! The leader term under which a cluster node executes a request, with stubs for builds without cluster support.
 
 #[cfg(target_os = "linux")]
-pub(crate) use crate::raft::{LeadPin, LeaderTerm};
+pub(crate) use aidb_consensus::raft::{LeadPin, LeaderTerm};
 
 /// An uninhabited stub for the leader term.
 #[cfg(not(target_os = "linux"))]

@@ -9,12 +9,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::command::registry::LOADING;
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::{HostEnv, Latch, sleep};
-use crate::server::table::Registered;
-use aidb_command::internal::{NEEDS_DATA, SpecExt};
+use crate::host::{HostEnv, Latch, sleep};
+use crate::table::Registered;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::LOADING;
+use aidb_redis::command::registry::tags::NEEDS_DATA;
 
 /// How long new connections wait for the load before the server starts answering them anyway.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
@@ -115,10 +115,10 @@ impl Loading {
 
 #[cfg(test)]
 mod tests {
-    use crate::env::{Disk, Env, StdEnv};
-    use crate::runtime::Runtime;
-    use crate::server::Server;
-    use crate::server::config::Config;
+    use crate::Server;
+    use crate::config::Config;
+    use aidb_consensus::runtime::Runtime;
+    use aidb_engine::env::{Disk, Env, StdEnv};
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
@@ -139,7 +139,7 @@ mod tests {
             config.set(name, value).unwrap();
         }
 
-        let ran = crate::Host::run(2, async {
+        let ran = crate::host::Host::run(2, async {
             let server = Server::open(config, Arc::default()).unwrap();
             let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
             for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {

@@ -4,9 +4,9 @@
 //! waiting for a sync. It then queues for the locks and reruns all stages of the request, because permissions, pauses
 //! and leaders may have changed.
 
-use crate::command::db::{KeyLocks, Ticket};
-use crate::command::{Databases, Plan};
-use crate::server::host::HostEnv;
+use crate::host::HostEnv;
+use aidb_redis::command::db::{KeyLocks, Ticket};
+use aidb_redis::command::{Databases, Plan};
 
 /// A request's claim to its key locks.
 #[derive(Debug, Default)]

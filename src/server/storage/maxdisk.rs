@@ -25,21 +25,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aidb_command::internal::DatabasesExt;
-use aidb_engine::internal::EngineExt;
-
 use super::backend::Backend;
-use crate::base::{ErrorKind, Result};
-use crate::command::Context;
-use crate::command::db::{DiskEviction, EvictionHand};
-use crate::command::eviction::{By, MaxMemory};
-use crate::env::Env;
-use crate::lsm::{DiskLimit, Engine, Options};
-use crate::planted;
-use crate::server::clients::notify::Notifier;
-use crate::server::clients::pause::Pause;
-use crate::server::config::Config;
-use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
+use crate::clients::notify::Notifier;
+use crate::clients::pause::Pause;
+use crate::config::Config;
+use crate::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
+use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{DiskLimit, Engine, Options};
+use aidb_engine::planted;
+use aidb_redis::command::Context;
+use aidb_redis::command::db::{DiskEviction, EvictionHand};
+use aidb_redis::command::eviction::{By, MaxMemory};
 
 /// Each eviction round frees an extra `limit / HEADROOM_PART` bytes, so that estimation errors do not start another.
 const HEADROOM_PART: u64 = 128;

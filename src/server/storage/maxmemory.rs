@@ -2,7 +2,7 @@
 //!
 //! Before commands that allocate, keys are evicted until their arguments fit. After a write, keys are evicted until
 //! usage is within the limit again. The limit therefore holds whenever a reply is sent, provided that the policy allows
-//! eviction. Eviction itself is implemented by [`Databases::evict`](crate::command::Databases::evict).
+//! eviction. Eviction itself is implemented by [`Databases::evict`](aidb_redis::command::Databases::evict).
 //!
 //! A session never blocks on the keys that it evicts. If all candidates are locked, its request queues for a lock on
 //! all keys and evicts afterwards. Script garbage and requests larger than the limit are not counted, since eviction
@@ -15,16 +15,16 @@ use std::sync::Arc;
 
 use super::backend::Backend;
 use super::budget::MemoryParts;
-use crate::command::Context;
-use crate::command::db::{Eviction, bytes_of};
-use crate::command::registry::{DENYOOM, REACHES, Spec};
-use crate::env::Env;
-use crate::planted;
-use crate::server::clients::notify::Notifier;
-use crate::server::clients::pause::Pause;
-use crate::server::clients::{Client, Clients};
-use crate::server::host::HostEnv;
-use crate::server::metrics::stats::Stats;
+use crate::clients::notify::Notifier;
+use crate::clients::pause::Pause;
+use crate::clients::{Client, Clients};
+use crate::host::HostEnv;
+use crate::metrics::stats::Stats;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::Context;
+use aidb_redis::command::db::{Eviction, bytes_of};
+use aidb_redis::command::registry::{DENYOOM, REACHES, Spec};
 
 /// Maximum number of input bytes to make room for at once. Longer pipelines are processed in several rounds.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;

@@ -15,15 +15,15 @@
 
 use std::sync::Arc;
 
-use crate::base::Result;
-use crate::base::memory_pool::MemoryPool;
-use crate::command::db::Common;
-use crate::command::store::Store;
-use crate::env::Mono;
-use crate::lsm::Engine;
-use crate::persistence::rdb::SaveOptions;
-use crate::server::error::ReplyError;
-use crate::server::host::HostEnv;
+use crate::error::ReplyError;
+use crate::host::HostEnv;
+use aidb_engine::base::Result;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::env::Mono;
+use aidb_engine::lsm::Engine;
+use aidb_redis::command::db::Common;
+use aidb_redis::command::store::Store;
+use aidb_redis::persistence::rdb::SaveOptions;
 use save::View;
 
 mod append_only;

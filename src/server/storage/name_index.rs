@@ -10,11 +10,11 @@
 use std::io;
 use std::path::Path;
 
-use crate::base::{Error, Result};
-use crate::command::Databases;
-use crate::env::{Disk, Env, OpenMode, write_file_atomic};
-use crate::server::host::HostEnv;
-use aidb_command::internal::{DatabasesExt, NameIndexState};
+use crate::host::HostEnv;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, Env, OpenMode, write_file_atomic};
+use aidb_redis::command::Databases;
+use aidb_redis::command::db::names::NameIndexState;
 
 const SEAL: &str = "REPAIRING.tmp";
 const SEAL_TEXT: &[u8] =

@@ -6,21 +6,22 @@
 use std::sync::Arc;
 
 use super::budget;
-use crate::base::{Error, ErrorKind, Result};
-use crate::command::format::Zone;
-use crate::command::slot::slots_of;
-use crate::command::{self, Databases, EngineStore};
-use crate::env::{Disk, Env};
-use crate::lsm::second_look::open_patiently;
-use crate::lsm::set_aside::SetAside;
-use crate::lsm::{Engine, Options, WAY_OUT};
-use crate::server::config::external::keys;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::os::system_memory;
-use aidb_command::internal::check_repair_finished;
-use aidb_engine::internal::REMEDY_DISCARD;
+use crate::config::external::keys;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::os::system_memory;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::lsm::corruption::REMEDY_DISCARD;
+use aidb_engine::lsm::second_look::open_patiently;
+use aidb_engine::lsm::set_aside::SetAside;
+use aidb_engine::lsm::{Engine, Options, WAY_OUT};
+use aidb_redis::command;
+use aidb_redis::command::format::Zone;
+use aidb_redis::command::repair::check_repair_finished;
+use aidb_redis::command::slot::slots_of;
+use aidb_redis::command::{Databases, EngineStore};
 
 /// Returns the options to open the engine with.
 pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
@@ -168,7 +169,7 @@ mod tests {
         let mut config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
         config.set("maxdisk", "32mb").unwrap();
         let engine = open_engine(HostEnv, &config).unwrap();
-        assert_eq!(engine.disk_limit(), crate::lsm::DiskLimit::new(32 << 20));
+        assert_eq!(engine.disk_limit(), aidb_engine::lsm::DiskLimit::new(32 << 20));
     }
 
     #[test]

@@ -25,14 +25,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Replicated;
 use super::backend::Backend;
 use super::budget::{self, PoolLimits};
-use crate::base::memory_pool::MemoryPool;
-use crate::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
-use crate::lsm::Engine;
-use crate::server::clients::Clients;
-use crate::server::host::{Host, Instant, Latch, Mutex, Runtime, sleep, unblock};
-use crate::server::metrics::stats::Stats;
-use crate::server::os::allocator;
-use aidb_command::internal::{DatabasesExt, is_exhausted};
+use crate::clients::Clients;
+use crate::host::{Host, Instant, Latch, Mutex, Runtime, sleep, unblock};
+use crate::metrics::stats::Stats;
+use crate::os::allocator;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::lsm::Engine;
+use aidb_redis::command::request_memory::is_exhausted;
+use aidb_redis::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 
 /// How often the request with priority checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -307,7 +307,7 @@ impl MemoryPressure {
             let mut overtakers = self.overtakers.lock();
             overtakers.retain(|(other, _)| other.bytes() >= SMALL_BYTES_MAX && !Arc::ptr_eq(other, memory));
             let taken: usize = overtakers.iter().map(|(other, granted)| other.bytes().min(*granted)).sum();
-            if taken + bytes <= bytes_max && !is_exhausted(&self.pool) {
+            if taken + bytes <= bytes_max && !is_exhausted(&self.pool, 0) {
                 memory.set(memory.buffers(), bytes);
                 return overtakers.push((memory.clone(), bytes));
             }

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 
 const QUICK_THRESHOLD: Duration = Duration::from_millis(5);
 const SCRIPTS_MAX: usize = 32;

@@ -22,10 +22,10 @@ use std::time::Duration;
 use super::pressure::MemoryPressure;
 use super::save::Saves;
 use super::{budget, snapshots};
-use crate::env::Mono;
-use crate::server::clients::pause::{Pause, PauseCause, PauseScope};
-use crate::server::clients::state_charge::emergency_bytes;
-use crate::server::host::{Host, Latch, Runtime, sleep};
+use crate::clients::pause::{Pause, PauseCause, PauseScope};
+use crate::clients::state_charge::emergency_bytes;
+use crate::host::{Host, Latch, Runtime, sleep};
+use aidb_engine::env::Mono;
 
 /// The time between checks, for every [`WATCHED_BYTES`] of the memory limit.
 const INTERVAL: Duration = Duration::from_millis(50);

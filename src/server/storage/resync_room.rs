@@ -23,14 +23,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use aidb_command::internal::DatabasesExt;
-
 use super::backend::Backend;
 use super::budget;
-use crate::base::memory_pool::Reservation;
-use crate::env::{Disk, Env, Mono};
-use crate::server::config::{Config, setting};
-use crate::server::host::{HostEnv, Mutex, run_blocking};
+use crate::config::{Config, setting};
+use crate::host::{HostEnv, Mutex, run_blocking};
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::env::{Disk, Env, Mono};
 
 /// A transfer that has made no progress for this long counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(2);

@@ -11,21 +11,22 @@ use tokio::sync::oneshot;
 
 use super::leadership::{LeadPin, LeaderBinding};
 use super::lock_wait::{LockedOut, Turn};
-use crate::command::db::{self, BlockedClient, Called, EmptyReply, KeyLocks, Rights};
-use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
-use crate::command::{self, Batch, Context, Databases, Plan};
-use crate::env::Env;
-use crate::planted;
-use crate::resp::{Encoder, Protocol};
-use crate::server::auth::{Access, BlockedRights, Principal};
-use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use crate::server::clients::tracking::Tracking;
-use crate::server::clients::{Client, call};
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::resume::journal::{Journal, unsent_bytes};
-use crate::server::table::Dispatch;
-use crate::server::table::request::{BATCH_BYTES_MAX, Request};
-use aidb_command::internal::{BatchExt, Stopped};
+use crate::auth::{Access, BlockedRights, Principal};
+use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
+use crate::clients::tracking::Tracking;
+use crate::clients::{Client, call};
+use crate::host::{HostEnv, Mutex};
+use crate::resume::journal::{Journal, unsent_bytes};
+use crate::table::Dispatch;
+use crate::table::request::{BATCH_BYTES_MAX, Request};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command;
+use aidb_redis::command::db::{BlockedClient, Called, EmptyReply, KeyLocks, Rights};
+use aidb_redis::command::model::failure::Stopped;
+use aidb_redis::command::registry::{REACHES, Spec, WHOLE, WRITE};
+use aidb_redis::command::{Batch, Context, Databases, Plan, db};
+use aidb_redis::resp::{Encoder, Protocol};
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use super::Replicated;
 use super::backend::Backend;
-use crate::env::{Disk, Env, Mono};
-use crate::lsm::Engine;
-use crate::server::clients::Clients;
-use crate::server::clients::snapshot_hold::ExportHold;
-use crate::server::host::HostEnv;
-use crate::server::os::allocator;
+use crate::clients::Clients;
+use crate::clients::snapshot_hold::ExportHold;
+use crate::host::HostEnv;
+use crate::os::allocator;
+use aidb_engine::env::{Disk, Env, Mono};
+use aidb_engine::lsm::Engine;
 
 /// A younger snapshot is not the reason why the disk is filling up.
 const AGE_MIN: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 1000 });

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Underway};
-use crate::planted;
-use crate::server::host::{HostEnv, Mutex};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Condvar, Env, EnvCondvar, EnvJoin, Underway};
+use aidb_engine::planted;
 
 /// How long `everysec` keeps acknowledging writes while older ones remain unsynced.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);

@@ -1,7 +1,8 @@
 //! The command table and parsed requests.
 
-use crate::command;
-use crate::command::registry::{self, Registry};
+use aidb_redis::command;
+use aidb_redis::command::registry;
+use aidb_redis::command::registry::Registry;
 
 pub(crate) mod names;
 pub(crate) mod request;

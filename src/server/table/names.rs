@@ -4,8 +4,8 @@
 //! Once found, a renamed command continues under its original name, which logs and statistics use.
 
 use super::{CommandTable, Registered};
-use crate::server::error::{ServerError, failure};
-use aidb_engine::internal::SortedMap;
+use crate::error::{ServerError, failure};
+use aidb_engine::base::sorted_map::SortedMap;
 
 /// Command names as changed by `rename-command`.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl CommandNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::commands::COMMANDS;
+    use crate::commands::COMMANDS;
 
     #[test]
     fn renaming_removes_the_original_name() {

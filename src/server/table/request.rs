@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::{Dispatch, Registered};
-use crate::command::registry::{REACHES, READONLY, WRITE};
-use aidb_command::internal::{SpecExt, Tags};
+use aidb_redis::command::registry::tags::Tags;
+use aidb_redis::command::registry::{REACHES, READONLY, WRITE};
 
 /// Bytes of input or output after which a batch of requests ends.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;

@@ -18,9 +18,9 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::server::config::value::Setting;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
+use crate::config::value::Setting;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
 
 /// Keywords that select every suite.
 const ALL: [&str; 9] = ["ALL", "DEFAULT", "HIGH", "TLSV1.2", "ECDH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];

@@ -39,7 +39,7 @@ impl ClientCertVerifier for ClientCheck {
         self.by_chain.root_hint_subjects()
     }
 
-    crate::verify_signatures!(verify_tls12_signature, verify_tls13_signature);
+    aidb_consensus::verify_signatures!(verify_tls12_signature, verify_tls13_signature);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.by_chain.supported_verify_schemes()

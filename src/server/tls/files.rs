@@ -18,12 +18,12 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use zeroize::Zeroizing;
 
-use crate::base::hash::hash64;
-use crate::env::{Disk, Env, read_file};
-use crate::server::config::value::Setting;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::config::value::Setting;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use aidb_engine::base::hash::hash64;
+use aidb_engine::env::{Disk, Env, read_file};
 
 /// Marks a password-protected private key in both PEM formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";

@@ -20,8 +20,8 @@ use tokio_rustls::TlsConnector;
 
 use super::files::{Authorities, Identity, Listed};
 use super::{OneCertificate, Tls, reason};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, Runtime, TcpStream, resolve};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, Runtime, TcpStream, resolve};
 
 /// The value of `tls-master-name` that accepts any certificate from a trusted CA.
 const ANY_NAME: &str = "*";
@@ -138,7 +138,7 @@ impl ServerCertVerifier for MasterCheck {
         Ok(ServerCertVerified::assertion())
     }
 
-    crate::verify_signatures!(verify_tls12_signature, verify_tls13_signature);
+    aidb_consensus::verify_signatures!(verify_tls12_signature, verify_tls13_signature);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()

@@ -34,12 +34,12 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio::sync::Semaphore;
 
-use crate::env::{Env, Mono};
-use crate::server::config::settings::Settings;
-use crate::server::config::value::ClientAuth;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, Mutex};
+use crate::config::settings::Settings;
+use crate::config::value::ClientAuth;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::{Env, Mono};
 use clients::ClientCheck;
 use files::{Authorities, Identity, Summary};
 

@@ -5,8 +5,8 @@
 
 use super::rules::RuleError;
 use super::unsupported_commands;
-use crate::command::registry::{Categories, Spec, category_names};
-use crate::server::table::{CommandTable, Registered};
+use crate::table::{CommandTable, Registered};
+use aidb_redis::command::registry::{Categories, Spec, category_names};
 
 /// The commands that a selector permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

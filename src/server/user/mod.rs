@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use crate::command::registry::Spec;
+use aidb_redis::command::registry::Spec;
 use selector::{Denial, Selector};
 
 /// The SHA-256 of a password.

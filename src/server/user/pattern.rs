@@ -1,6 +1,6 @@
 //! Key and channel patterns. Exact names and prefixes such as `app:*` bypass the glob matcher.
 
-use crate::command::glob;
+use aidb_redis::command::glob;
 
 /// A glob pattern, classified so that simple cases match quickly.
 #[derive(Clone, Debug, PartialEq, Eq)]

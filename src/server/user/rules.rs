@@ -17,7 +17,7 @@
 
 use super::selector::Selector;
 use super::{Hash, User, hash};
-use crate::server::table::CommandTable;
+use crate::table::CommandTable;
 
 /// The reason that an ACL rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use super::commands::CommandSet;
 use super::pattern::Pattern;
 use super::rules::RuleError;
-use crate::command::registry::{NO_AUTH, Spec};
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::HostEnv;
-use crate::server::table::CommandTable;
+use crate::host::HostEnv;
+use crate::table::CommandTable;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::registry::{NO_AUTH, Spec};
 
 /// A bit mask of key access types.
 type AccessMask = u8;

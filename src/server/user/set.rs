@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::rules::RuleContext;
 use super::{DEFAULT, User};
-use crate::server::error::{ServerError, failure};
-use crate::server::table::CommandTable;
-use crate::server::words::quote;
+use crate::error::{ServerError, failure};
+use crate::table::CommandTable;
+use crate::words::quote;
 
 /// All users, keyed by name. The `default` user is always present.
 pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;

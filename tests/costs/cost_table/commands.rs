@@ -6,11 +6,11 @@
 use super::sheet::Sheet;
 use super::workloads::{self, Workload};
 use super::{COLUMNS, Meter, figures_path, scattered};
-use aidb::command::registry::Registry;
-use aidb::command::{COMMANDS, Context, Databases, EngineStore, MemoryStore, Plan, Store, find_command};
-use aidb::env::StdEnv;
-use aidb::resp::{Encoder, Protocol};
-use aidb::{DB, Durability, Options};
+use aidb_engine::env::StdEnv;
+use aidb_engine::{DB, Durability, Options};
+use aidb_redis::command::registry::Registry;
+use aidb_redis::command::{COMMANDS, Context, Databases, EngineStore, MemoryStore, Plan, Store, find_command};
+use aidb_redis::resp::{Encoder, Protocol};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -110,7 +110,7 @@ impl Bench {
             Options { durability: Durability::Os, separated_value_bytes_min, scrub_every: None, ..Options::default() };
         // A background thread switches the WAL to compact frames. The moment would decide at which offsets later steps
         // write, and so how many pages of the in-memory file they allocate.
-        let options = Options { compatible_with: Some(aidb::Release::V0_4_0), ..options };
+        let options = Options { compatible_with: Some(aidb_engine::Release::V0_4_0), ..options };
         let engine = (storage != Storage::Memory).then(|| DB::open_in_memory(options).unwrap());
         let store: Arc<dyn Store> = match engine.clone() {
             Some(engine) if storage == Storage::Disk => Arc::new(EngineStore::with_cache(engine)),

@@ -3,9 +3,9 @@
 
 use super::sheet::Sheet;
 use super::{COLUMNS, Meter, figures_path, scattered};
-use aidb::aof::{Aof, AofConfig, FlushStrategy};
-use aidb::env::StdEnv;
-use aidb::{DB, Durability, Options, TransactionOptions, WriteBatch};
+use aidb_engine::aof::{Aof, AofConfig, FlushStrategy};
+use aidb_engine::env::StdEnv;
+use aidb_engine::{DB, Durability, Options, TransactionOptions, WriteBatch};
 
 const KEYS: usize = 2000;
 const STEPS: usize = 32;
@@ -90,7 +90,7 @@ fn cold_get() {
     };
 
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { block_cache_bytes: 0, compression: aidb::Compression::None, ..Options::default() };
+    let options = Options { block_cache_bytes: 0, compression: aidb_engine::Compression::None, ..Options::default() };
     let db = DB::open(dir.path(), options).unwrap();
     // The tables overlap, so only their filters keep a lookup from reading them all.
     for table in 0..4 {

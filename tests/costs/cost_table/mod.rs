@@ -39,7 +39,7 @@ mod release;
 mod sheet;
 mod workloads;
 
-use aidb::DB;
+use aidb_engine::DB;
 use sheet::{Column, Sheet};
 use std::path::{Path, PathBuf};
 
@@ -53,7 +53,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn figures_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/costs/figures/{name}.txt"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(format!("tests/costs/figures/{name}.txt"))
 }
 
 /// Returns a deterministic pseudorandom number.

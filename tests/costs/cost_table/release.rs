@@ -79,7 +79,7 @@ impl Binary {
 
         let dir = tempfile::tempdir().unwrap();
         let frozen_clock = dir.path().join("frozen_clock.so");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/costs/cost_table/frozen_clock.c");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join("tests/costs/cost_table/frozen_clock.c");
         output_of(Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o"]).arg(&frozen_clock).arg(source));
         Binary { path: path.into(), symbols, frozen_clock, _dir: dir }
     }

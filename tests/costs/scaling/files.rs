@@ -1,9 +1,9 @@
 //! Scaling tests for the record log and for engine operations on whole directories. Their cost includes disk reads.
 
 use super::{EVENT_BYTES, GROWTH_MAX, job, options};
-use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
-use aidb::log::test_env::TestEnv;
-use aidb::{Engine, RepairOptions, backup};
+use aidb_engine::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::{Engine, RepairOptions, backup};
 use allocation_counter::measure;
 use std::path::Path;
 
@@ -146,7 +146,7 @@ fn engine_directory_operations() {
         std::fs::remove_file(dir.join("db/CURRENT")).unwrap();
         let repair = RepairOptions { options: options(), ..RepairOptions::default() };
         costs.linear("repair", || {
-            assert!(aidb::lsm::ops::repair::repair_in(&env, dir.join("db"), repair).unwrap().needed)
+            assert!(aidb_engine::lsm::ops::repair::repair_in(&env, dir.join("db"), repair).unwrap().needed)
         });
     });
 }

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use aidb::server::{Listener, Server};
+use aikv::{Listener, Server};
 use madsim::net::{TcpListener, TcpStream};
 use madsim::runtime::Runtime;
 use scenarios::Scenario;

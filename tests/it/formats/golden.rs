@@ -4,18 +4,18 @@
 use super::golden_encryption::ring;
 use super::golden_log::v2;
 use super::{corpus, rewriting};
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::names::segment_name;
-use aidb::log::test_env::TestEnv;
-use aidb::log::{Append as LogAppend, FrameKind, Log, LogOptions, Lsn};
-use aidb::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::cold::format::Mark;
-use aidb::lsm::internal_iterator::InternalIterator;
-use aidb::lsm::manifest::format as manifest;
-use aidb::lsm::merge::Append;
-use aidb::lsm::table::{Table, TableBuilder, TableInfo, TableOptions};
-use aidb::{Compression, DB, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::names::segment_name;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{Append as LogAppend, FrameKind, Log, LogOptions, Lsn};
+use aidb_engine::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::cold::format::Mark;
+use aidb_engine::lsm::internal_iterator::InternalIterator;
+use aidb_engine::lsm::manifest::format as manifest;
+use aidb_engine::lsm::merge::Append;
+use aidb_engine::lsm::table::{Table, TableBuilder, TableInfo, TableOptions};
+use aidb_engine::{Compression, DB, KeyspaceOptions, Options, WriteBatch};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -481,7 +481,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Vec<String> {
     names
 }
 
-pub(crate) fn read(iter: aidb::lsm::DbIterator) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn read(iter: aidb_engine::lsm::DbIterator) -> Vec<(Vec<u8>, Vec<u8>)> {
     iter.map(|entry| entry.map(|entry| (entry.key, entry.value.into_vec())).unwrap()).collect()
 }
 

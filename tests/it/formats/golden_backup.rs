@@ -2,14 +2,14 @@
 //! encoding.
 
 use super::{corpus, rewriting};
-use aidb::backup::format::{
+use aidb_engine::backup::format::{
     LOG_HEADER_BYTES, LOG_RECORD_BYTES, LogFile, Manifest, TableFile, check_log_header, check_log_record,
     log_record_header, put_log_header,
 };
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::Lsn;
-use aidb::lsm::manifest::format::{TreeEdit, VersionEdit};
-use aidb::lsm::table::TableInfo;
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::Lsn;
+use aidb_engine::lsm::manifest::format::{TreeEdit, VersionEdit};
+use aidb_engine::lsm::table::TableInfo;
 use std::fs;
 use std::path::PathBuf;
 

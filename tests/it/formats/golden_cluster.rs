@@ -3,14 +3,15 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
-use aidb::cluster::bus::format::{FrameKind, Hello, LedGroup, Status, VERSION, frame_head};
-use aidb::cluster::bus::request::format::{KeysReply, Outcome, RequestKind, encode_request};
-use aidb::cluster::format::{Applied, Write, begin_entry, encode_applied, put_write};
-use aidb::cluster::metadata::{self, Candidate, Change, ClusterMetadata, Member, NodeState};
-use aidb::env::NodeId;
-use aidb::raft::format::{State, put_entries, put_state};
-use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
-use aidb::raft::{Entry, EntryId, Generation, GroupId, HardState, Members, ReplicaId};
+use aidb_consensus::cluster::bus::format::{FrameKind, Hello, LedGroup, Status, VERSION, frame_head};
+use aidb_consensus::cluster::bus::request::format::{KeysReply, Outcome, RequestKind, encode_request};
+use aidb_consensus::cluster::format::{Applied, Write, begin_entry, encode_applied, put_write};
+use aidb_consensus::cluster::metadata;
+use aidb_consensus::cluster::metadata::{Candidate, Change, ClusterMetadata, Member, NodeState};
+use aidb_consensus::raft::format::{State, put_entries, put_state};
+use aidb_consensus::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
+use aidb_consensus::raft::{Entry, EntryId, Generation, GroupId, HardState, Members, ReplicaId};
+use aidb_engine::env::NodeId;
 use std::fs;
 
 /// A line of a golden file: the fuzz target for the bytes, their description, and the bytes.

@@ -1,11 +1,11 @@
 //! Golden file of the log's third format version: a WAL segment with a compact, a full and another compact frame.
 
 use super::corpus;
-use aidb::log::format::{HEADER_BYTES, SegmentHeader};
-use aidb::log::names::segment_name;
-use aidb::log::test_env::TestEnv;
-use aidb::log::{Log, LogOptions};
-use aidb_engine::internal::compact_format::StoredHeader;
+use aidb_engine::log::compact::format::StoredHeader;
+use aidb_engine::log::format::{HEADER_BYTES, SegmentHeader};
+use aidb_engine::log::names::segment_name;
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::log::{Log, LogOptions};
 use std::fs;
 use std::path::Path;
 

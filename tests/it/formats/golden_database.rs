@@ -6,8 +6,8 @@
 
 use super::golden::{copy, read};
 use super::{corpus, rewriting};
-use aidb::lsm::merge::Append;
-use aidb::{Compression, DB, KeyspaceOptions, Options, WriteBatch};
+use aidb_engine::lsm::merge::Append;
+use aidb_engine::{Compression, DB, KeyspaceOptions, Options, WriteBatch};
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;

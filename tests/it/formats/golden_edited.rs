@@ -3,11 +3,11 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
-use aidb::command::format::Zone;
-use aidb::command::{Context, Databases, EngineStore, Plan, find_command};
-use aidb::env::StdEnv;
-use aidb::resp::{Encoder, Protocol};
-use aidb::{DB, Options};
+use aidb_engine::env::StdEnv;
+use aidb_engine::{DB, Options};
+use aidb_redis::command::format::Zone;
+use aidb_redis::command::{Context, Databases, EngineStore, Plan, find_command};
+use aidb_redis::resp::{Encoder, Protocol};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -100,7 +100,6 @@ fn restored_from(golden: &Path, engine: &DB) -> Databases<StdEnv> {
 }
 
 #[test]
-#[cfg(feature = "json")]
 fn patched_strings_are_written_as_before_and_can_be_read() {
     let (engine, databases) = open();
     let text = "text".repeat(700);

@@ -3,15 +3,15 @@
 
 use super::golden::{manifest_edits, same_as, v4, with_current_lz4};
 use super::rewriting;
-use aidb::KeyRing;
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::crypt::{FileKey, FileKind};
-use aidb::lsm::manifest::format::{
+use aidb_engine::KeyRing;
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::crypt::{FileKey, FileKind};
+use aidb_engine::lsm::manifest::format::{
     TreeEdit, VersionEdit, decode_file, key_header, put_file_header, put_record, salvaged_key_header,
 };
-use aidb::lsm::table::{Table, TableBuilder, TableInfo, TableOptions};
+use aidb_engine::lsm::table::{Table, TableBuilder, TableInfo, TableOptions};
 use std::fs;
 use std::path::Path;
 

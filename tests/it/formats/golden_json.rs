@@ -2,12 +2,11 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
-use aidb::WriteBatch;
-use aidb::command::find_command;
-use aidb::command::format::Zone;
-use aidb::command::{Context, Databases, MemoryStore, Plan};
-use aidb::env::StdEnv;
-use aidb::resp::{Encoder, Protocol};
+use aidb_engine::WriteBatch;
+use aidb_engine::env::StdEnv;
+use aidb_redis::command::format::Zone;
+use aidb_redis::command::{Context, Databases, MemoryStore, Plan, find_command};
+use aidb_redis::resp::{Encoder, Protocol};
 use std::fs;
 use std::sync::Arc;
 

@@ -3,11 +3,11 @@
 
 use super::golden::same_as;
 use super::{corpus, fuzz, rewriting};
-use aidb::replicated::format::{
+use aidb_consensus::replicated::format::{
     Attempt, Check, KeyVersion, LeaseOrder, LockOwner, Lookup, Operation, Predicate, user_key,
 };
-use aidb::replicated::{ChangeKind, Cluster, Condition, Replicated, Revision, Txn};
-use aidb::{MapDef, Options, Postcard, Release};
+use aidb_consensus::replicated::{ChangeKind, Cluster, Condition, Replicated, Revision, Txn};
+use aidb_engine::{MapDef, Options, Postcard, Release};
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -1,13 +1,13 @@
 //! Golden file for a table with a lost range and a range tombstone, which a compaction wrote around a corrupt block.
 
 use super::{corpus, rewriting};
-use aidb::base::key::SeqNum;
-use aidb::env::StdEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::table::Table;
-use aidb::lsm::table::format::FOOTER_BYTES;
-use aidb::lsm::table::salvage::Salvage;
-use aidb::{DB, Options};
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::table::Table;
+use aidb_engine::lsm::table::format::FOOTER_BYTES;
+use aidb_engine::lsm::table::salvage::Salvage;
+use aidb_engine::{DB, Options};
 use std::fs;
 use std::path::{Path, PathBuf};
 

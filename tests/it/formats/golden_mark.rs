@@ -1,8 +1,8 @@
 //! Golden files for the format marker, which records in the MANIFEST the oldest release that can read the data.
 
 use super::{corpus, rewriting};
-use aidb::lsm::Mark;
-use aidb::lsm::manifest::format::VersionEdit;
+use aidb_engine::lsm::Mark;
+use aidb_engine::lsm::manifest::format::VersionEdit;
 use std::fs;
 
 const EDIT: &str = "formats/v8/edit-with-mark.bin";

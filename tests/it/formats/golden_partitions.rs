@@ -2,10 +2,10 @@
 
 use super::golden::TABLE_NO;
 use super::{corpus, rewriting};
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::table::{Compression, Table, TableBuilder, TableOptions};
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::table::{Compression, Table, TableBuilder, TableOptions};
 use std::fs;
 use std::path::Path;
 

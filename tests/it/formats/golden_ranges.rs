@@ -3,14 +3,14 @@
 
 use super::golden::{TABLE_NO, same, v1};
 use super::rewriting;
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::manifest::format::{TreeEdit, VersionEdit};
-use aidb::lsm::ranges::format::Fragment;
-use aidb::lsm::table::salvage::Salvage;
-use aidb::lsm::table::{Compression, Table, TableBuilder, TableInfo, TableOptions};
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::manifest::format::{TreeEdit, VersionEdit};
+use aidb_engine::lsm::ranges::format::Fragment;
+use aidb_engine::lsm::table::salvage::Salvage;
+use aidb_engine::lsm::table::{Compression, Table, TableBuilder, TableInfo, TableOptions};
 use std::fs;
 use std::path::Path;
 

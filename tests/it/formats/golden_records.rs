@@ -4,17 +4,18 @@
 
 use super::golden::{same_as, v1};
 use super::{corpus, rewriting};
-use aidb::command::db::format::{Layout, count_key, decode_counts, encode_counts};
-use aidb::command::format::{
+use aidb_redis::command::db::format::{Layout, count_key, decode_counts, encode_counts};
+use aidb_redis::command::format::{
     Encoding, Header, Kind, Zone, element_range, key_hash, position, put_expiry_key, put_record_key, put_time_key,
 };
-use aidb::command::list::format::{self as list, ElementPosition, Payload};
-use aidb::command::member_table::format as hashed;
-use aidb::command::member_table::format::Cell;
-use aidb::command::stream::format as stream;
-use aidb::command::stream::id::Id;
-use aidb::command::string::format as string;
-use aidb::command::zset::format as zset;
+use aidb_redis::command::list::format as list;
+use aidb_redis::command::list::format::{ElementPosition, Payload};
+use aidb_redis::command::member_table::format as hashed;
+use aidb_redis::command::member_table::format::Cell;
+use aidb_redis::command::stream::format as stream;
+use aidb_redis::command::stream::id::Id;
+use aidb_redis::command::string::format as string;
+use aidb_redis::command::zset::format as zset;
 use std::fs;
 use std::path::PathBuf;
 

@@ -3,13 +3,13 @@
 
 use super::golden::same_as;
 use super::rewriting;
-use aidb::Compression;
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::test_env::TestEnv;
-use aidb::lsm::cache::BlockCache;
-use aidb::lsm::manifest::format::{TreeEdit, VersionEdit};
-use aidb::lsm::table::TableInfo;
-use aidb::lsm::values::{ValueFile, ValueFileInfo, ValueFileWriter, ValueUse};
+use aidb_engine::Compression;
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::test_env::TestEnv;
+use aidb_engine::lsm::cache::BlockCache;
+use aidb_engine::lsm::manifest::format::{TreeEdit, VersionEdit};
+use aidb_engine::lsm::table::TableInfo;
+use aidb_engine::lsm::values::{ValueFile, ValueFileInfo, ValueFileWriter, ValueUse};
 use std::fs;
 use std::path::Path;
 

@@ -5,6 +5,7 @@
 //! Use that only for a new format version, or while none was released.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
+#[allow(unexpected_cfgs, reason = "the features of the fuzz package")]
 #[path = "../../../fuzz/src/lib.rs"]
 #[allow(unreachable_pub, reason = "a library when the fuzz targets use it")]
 mod fuzz;
@@ -33,7 +34,7 @@ mod seeds;
 use std::path::{Path, PathBuf};
 
 fn corpus(dir: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(dir)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join("corpus").join(dir)
 }
 
 /// Returns true if golden files must be written instead of compared.

@@ -1,15 +1,15 @@
 //! Checks every fuzz seed against its target's properties. Some seeds are derived from the golden files.
 
 use super::{corpus, fuzz, rewriting};
-use aidb::backup::format::{HEADER_BYTES, Manifest};
-use aidb::base::coding::{put_slice, put_u64, put_varint};
-use aidb::base::key::{SeqNum, Tag, ValueKind};
-use aidb::log::Lsn;
-use aidb::lsm::manifest::format::VersionEdit;
-use aidb::lsm::ranges::format as ranges;
-use aidb::lsm::table::format::{BlockBuilder, FOOTER_BYTES, FilterBuilder, Footer, Properties, unseal};
-use aidb::persistence::rdb::Body;
-use aidb::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
+use aidb_engine::backup::format::{HEADER_BYTES, Manifest};
+use aidb_engine::base::coding::{put_slice, put_u64, put_varint};
+use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
+use aidb_engine::log::Lsn;
+use aidb_engine::lsm::manifest::format::VersionEdit;
+use aidb_engine::lsm::ranges::format as ranges;
+use aidb_engine::lsm::table::format::{BlockBuilder, FOOTER_BYTES, FilterBuilder, Footer, Properties, unseal};
+use aidb_redis::persistence::rdb::Body;
+use aidb_redis::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
 use std::fs;
 
 fn golden(name: &str) -> Vec<u8> {
@@ -38,7 +38,7 @@ fn table_seeds(name: &str) {
     let filter = part(footer.filter.offset, footer.filter.bytes);
     let index = part(footer.index.offset, footer.index.bytes);
     let properties = part(footer.properties.offset, footer.properties.bytes);
-    let blocks = aidb::lsm::table::format::Index::decode(index.clone().into(), footer.data_bytes).unwrap();
+    let blocks = aidb_engine::lsm::table::format::Index::decode(index.clone().into(), footer.data_bytes).unwrap();
     let first = part(0, blocks.block(0).bytes);
     seed("sst_filter", name, &filter);
     seed("sst_block", name, &first);
@@ -68,7 +68,7 @@ fn assembled_tables() {
                 let key = format!("key{block}{entry:03}");
                 number += 1;
                 builder.add(key.as_bytes(), tag(number), b"value");
-                filter.add(aidb::base::hash::hash64(key.as_bytes(), 0));
+                filter.add(aidb_engine::base::hash::hash64(key.as_bytes(), 0));
                 raw_bytes += key.len() as u64 + 5;
             }
             let mut payload = Vec::new();

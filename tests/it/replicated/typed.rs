@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aidb::replicated::{Cluster, CommandDef, Data, MapEvent, QueryDef, Replicated, Txn};
-use aidb::{DB, ErrorKind, Index, Json, MapDef, Options, Postcard, Release, Result, WriteBatch};
+use aidb_consensus::replicated::{Cluster, CommandDef, Data, MapEvent, QueryDef, Replicated, Txn};
+use aidb_engine::{DB, ErrorKind, Index, Json, MapDef, Options, Postcard, Release, Result, WriteBatch};
 use postcard_schema::Schema;
 use serde::{Deserialize, Serialize};
 

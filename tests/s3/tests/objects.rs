@@ -1,13 +1,13 @@
 //! Archived segments in S3: compression, encryption, single and multipart uploads, and ranged reads.
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
-use aidb::aof::archive::format::ObjectSummary;
-use aidb::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
+use aidb::aof::KeyRing;
 use aidb::aof::archive::{ArchiveStorage, ObjectSource, PutOutcome};
 use aidb::env::StdEnv;
-use aidb::log::KeyRing;
-use aidb::log::read::ReadAt;
 use aidb::{ErrorKind, Result};
+use aidb_engine::aof::archive::format::ObjectSummary;
+use aidb_engine::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
+use aidb_engine::log::read::ReadAt;
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Searches all output for keys: errors, `Debug`, and every line of the trace log at its most detailed level.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
+use aidb::aof::LogError;
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Keys};
-use aidb::log::LogError;
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};
 use std::io;

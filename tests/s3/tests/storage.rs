@@ -1,9 +1,9 @@
 //! The storage with a server: the guarantees of [`ArchiveStorage`], and its behaviour under network faults.
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
+use aidb::aof::LogError;
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config, S3Keys};
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
-use aidb::log::LogError;
 use aidb::{Error, ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::server::{ACCESS_KEY, SECRET_KEY};

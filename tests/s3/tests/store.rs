@@ -1,11 +1,11 @@
 //! The log over S3: segments are archived, leave the disk and are read back transparently.
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
+use aidb::aof::SegmentStatus;
 use aidb::aof::archive::ArchiveStorage;
-use aidb::aof::manifest::SegmentStatus;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
+use aidb::aof::{KeyRing, LogError};
 use aidb::env::StdEnv;
-use aidb::log::{KeyRing, LogError};
 use aidb::{ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};

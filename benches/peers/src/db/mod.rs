@@ -40,15 +40,15 @@ mod system;
 mod work;
 mod workload;
 
-#[path = "../../../../src/bin/aidb/bench/client.rs"]
+#[path = "../../../../src/server/bin/aidb/bench/client.rs"]
 mod client;
 #[allow(dead_code, reason = "`aidb bench` uses the rest")]
-#[path = "../../../../src/bin/aidb/bench/data.rs"]
+#[path = "../../../../src/server/bin/aidb/bench/data.rs"]
 mod data;
 #[allow(dead_code, reason = "`aidb bench` uses the rest")]
-#[path = "../../../../src/bin/aidb/bench/meter.rs"]
+#[path = "../../../../src/server/bin/aidb/bench/meter.rs"]
 mod meter;
-#[path = "../../../../src/bin/aidb/bench/store.rs"]
+#[path = "../../../../src/server/bin/aidb/bench/store.rs"]
 mod store;
 
 #[cfg(not(feature = "engines"))]

@@ -4,10 +4,10 @@
 
 use crate::server::{Client, serve, write_settings};
 use aidb::env::Env;
-use aidb::log::format::SegmentHeader;
 use aidb::lsm::{Engine, Options};
 use aidb::{KeyRing, Result};
-use aidb_command::internal::rekey_server_files;
+use aidb_engine::log::format::SegmentHeader;
+use aidb_redis::repository::key_rotation::rekey_server_files;
 use aidb_sim::story::{healed, process, told};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{FaultEvent, Harness, Loss, LossMode, SimEnv};

@@ -1,12 +1,12 @@
 //! [`serve`]: runs the server and a client in one simulated process.
 
 use aidb::env::{Disk, Env, write_file_atomic};
-use aidb::runtime::{Listener, Runtime};
+use aidb_consensus::runtime::{Listener, Runtime};
 use aidb_sim::host::{Fibers, block_on};
 use aidb_sim::story::healed;
 use aidb_sim::{Exit, Harness, SimEnv};
-use aidb_sim_node::server::Server;
-use aidb_sim_node::server::flags::{Invocation, parse};
+use aidb_sim_node::Server;
+use aidb_sim_node::flags::{Invocation, parse};
 use std::cell::RefCell;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -71,7 +71,7 @@ pub(crate) fn serve<T: 'static>(
     lifetime: Duration,
     session: impl FnOnce(&mut Client) -> Option<T> + 'static,
 ) -> Result<Option<T>, String> {
-    aidb_sim_node::install();
+    aidb_sim_node::simulated::install();
     let arguments = Vec::from_iter(format!("--dir /data {flags}").split_whitespace().map(str::to_owned));
     let start_and_ask = move |env: &SimEnv| {
         let Invocation::Run(config) = parse(env, &arguments)? else { panic!("{arguments:?} start no server") };

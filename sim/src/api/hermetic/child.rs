@@ -11,7 +11,7 @@ use crate::api::test::runner::{Isolation, RunFn, Runner};
 use crate::runtime::survey::{DiskPoint, DiskSurvey, Surveyed};
 use crate::runtime::watchdog::{Heartbeat, is_sleeping};
 use crate::{Outcome, WorldConfig};
-use aidb_engine::internal::message;
+use aidb_engine::base::panics::message;
 use serde::{Deserialize, Serialize};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

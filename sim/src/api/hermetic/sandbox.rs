@@ -122,7 +122,7 @@ pub(super) fn enter(world: &WorldConfig, allows_escapes: bool) {
     SANDBOX.set(Some(ManuallyDrop::new(Box::new(sandbox))));
     let origin = Instant::now();
     with_sandbox(|sandbox| sandbox.origin = Some(origin));
-    aidb::env::set_open_hook(Some(|path| {
+    aidb_engine::env::set_open_hook(Some(|path| {
         refuses(Escape::Store, &|| format!("opened {} on the real disk", path.display()));
     }));
 }

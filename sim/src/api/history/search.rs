@@ -7,7 +7,7 @@
 //! Source: Wing, Gong: Testing and Verifying Concurrent Objects (1993); Lowe: Testing for Linearizability (2017).
 
 use super::Model;
-use aidb::base::hash::Map;
+use aidb_engine::base::hash::Map;
 
 /// How many of the last changes a conflict lists.
 const CHANGES_MAX: usize = 3;

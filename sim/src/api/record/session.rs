@@ -15,7 +15,7 @@ use crate::api::test::coverage::WARNING;
 use crate::api::test::test_name;
 use crate::base::chooser::Salted;
 use crate::runtime::disk::recorded::DiskStep;
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fs;

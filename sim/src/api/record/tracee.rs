@@ -142,7 +142,7 @@ impl Tracee {
     }
 
     pub(super) fn read_u64(self, address: u64) -> Option<u64> {
-        aidb::base::coding::get_u64(&self.read(address, 8)?, 0)
+        aidb_engine::base::coding::get_u64(&self.read(address, 8)?, 0)
     }
 
     /// Returns a path that has the same meaning here as the string at `address` has for a call with the directory `dir`.

@@ -3,7 +3,7 @@
 use super::recording::{InodeInfo, Recording};
 use crate::base::trace::mix;
 use crate::runtime::disk::recorded::{AfterLoss, Inode, ROOT};
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};

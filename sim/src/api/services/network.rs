@@ -9,7 +9,7 @@ use crate::base::trace::Event;
 use crate::runtime::net;
 use crate::runtime::world::{Crash, World};
 use crate::{Fault, host};
-use aidb::base::hash::Map;
+use aidb_engine::base::hash::Map;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

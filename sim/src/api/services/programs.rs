@@ -4,7 +4,7 @@ use super::probes::watch_local_tasks;
 use super::state::{self, HealthCheck, Main, Phase, RestartPolicy, Status, with_state};
 use super::{SimResult, idle};
 use crate::{SimEnv, host};
-use aidb_engine::internal::message;
+use aidb_engine::base::panics::message;
 use std::error::Error;
 use std::future::poll_fn;
 use std::io;

@@ -63,7 +63,9 @@ impl Coverage {
     /// Starts watching this thread for stores on the real disk.
     pub(super) fn start() -> Coverage {
         ESCAPE.take();
-        aidb::env::set_open_hook(Some(|path| note_escape(|| format!("opened {} on the real disk", path.display()))));
+        aidb_engine::env::set_open_hook(Some(|path| {
+            note_escape(|| format!("opened {} on the real disk", path.display()))
+        }));
         Coverage::default()
     }
 
@@ -164,7 +166,7 @@ fn only_outside(escape: &str) -> String {
 
 impl Drop for Coverage {
     fn drop(&mut self) {
-        aidb::env::set_open_hook(None);
+        aidb_engine::env::set_open_hook(None);
     }
 }
 

@@ -25,7 +25,7 @@ const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to ru
 /// Printed when a failure cannot be reproduced.
 const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
     - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
-    - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
+    - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb_engine::base::hash::Map
     - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
     - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
     - state that outlives a run, such as a static

@@ -2,7 +2,7 @@
 
 use super::model::{Call, ERR, Outcome};
 use super::reply::Reply;
-use aidb::command::module_settings::BloomDefaults;
+use aidb_redis::command::module_settings::BloomDefaults;
 
 /// Beyond these sizes the server may refuse to grow a filter, so the model makes no prediction.
 const LAYERS_MAX: usize = 500;

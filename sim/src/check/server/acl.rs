@@ -11,9 +11,9 @@ use super::{CheckResult, Words, ensure, show, views};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
-use aidb::command::glob::matches;
-use aidb::command::refusals::DENIED_IN_SCRIPT;
-use aidb::command::registry::{NO_AUTH, Spec, category_names};
+use aidb_redis::command::glob::matches;
+use aidb_redis::command::refusals::DENIED_IN_SCRIPT;
+use aidb_redis::command::registry::{NO_AUTH, Spec, category_names};
 use std::collections::BTreeMap;
 
 /// The versions of a user. Each is a list of rules, which is empty after `ACL DELUSER`.

@@ -17,9 +17,9 @@ use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
 use crate::runtime::exemptions::count;
-use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
-use aidb::command::registry::{BLOCKING, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
-use aidb::resp::Protocol;
+use aidb_redis::command::db::{Class, ObservedCommand, ObservedCommit};
+use aidb_redis::command::registry::{BLOCKING, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
+use aidb_redis::resp::Protocol;
 use std::rc::Rc;
 
 const HOUR_US: u64 = 3_600_000_000;

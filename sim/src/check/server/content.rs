@@ -7,11 +7,11 @@ use crate::check::redis::hash::Field;
 use crate::check::redis::model::{Entry, Value};
 use crate::check::redis::sketch;
 use crate::check::redis::stream::{Group, Pending, Stream};
-use aidb::base::hash::hash64;
-use aidb::command::db::DatabaseSnapshot;
-use aidb::command::{Ctx, Failure, dump};
-use aidb::persistence::rdb;
-use aidb::persistence::value::{Kind, Piece};
+use aidb_engine::base::hash::hash64;
+use aidb_redis::command::db::DatabaseSnapshot;
+use aidb_redis::command::{Ctx, Failure, dump};
+use aidb_redis::persistence::rdb;
+use aidb_redis::persistence::value::{Kind, Piece};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

@@ -22,9 +22,9 @@ use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
 use crate::runtime::exemptions::{Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_exempt, since};
-use aidb::command::db::Occasion;
-use aidb::command::registry::{BLOCKING, WRITE};
-use aidb::command::slot::{part_of, slot};
+use aidb_redis::command::db::Occasion;
+use aidb_redis::command::registry::{BLOCKING, WRITE};
+use aidb_redis::command::slot::{part_of, slot};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -2,8 +2,8 @@
 //!
 //! Checkers never match on substrings, because an unrelated error containing the same word would then pass.
 
-use aidb::base::template::Template;
-use aidb::command::{Failure, refusals};
+use aidb_engine::base::template::Template;
+use aidb_redis::command::{Failure, refusals};
 
 /// Error codes that depend on the server's state rather than its data.
 const STATE_CODES: [&str; 6] = ["LOADING", "READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];

@@ -18,8 +18,8 @@
 
 use super::content::{Content, DbKey, KeyValue, hash, is_modified};
 use super::views;
-use aidb::command::registry::{EXCLUSIVE, SETS_EXPIRY, Spec, WRITE};
-use aidb::persistence::rdb::payload_kind;
+use aidb_redis::command::registry::{EXCLUSIVE, SETS_EXPIRY, Spec, WRITE};
+use aidb_redis::persistence::rdb::payload_kind;
 use std::rc::Rc;
 
 /// An executed command, with the data before and after it ran.
@@ -106,7 +106,7 @@ impl Effect<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb::command::find_command;
+    use aidb_redis::command::find_command;
 
     /// The value and expiry time of key `k`.
     type State = Option<(&'static str, Option<u64>)>;

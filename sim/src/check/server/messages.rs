@@ -10,8 +10,8 @@ use super::{CheckResult, Place, ServerModel, Words, ensure, now_ns, script_calls
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::runtime::exemptions::{ABRUPT, Nodes, applies, lately};
-use aidb::command::db::ObservedCommit;
-use aidb::command::glob;
+use aidb_redis::command::db::ObservedCommit;
+use aidb_redis::command::glob;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kinds of subscriptions, by the first letter of their messages: `message`, `pmessage`, `smessage`.

@@ -10,10 +10,10 @@ use crate::check::redis::json;
 use crate::check::redis::json_tree::JsonTree;
 use crate::check::redis::model::{Call, Outcome};
 use crate::runtime::exemptions::count;
-use aidb::command::module_settings::BloomDefaults;
-use aidb::persistence::rdb::module::Field;
-use aidb::persistence::rdb::read_module_payload;
-use aidb::resp::Protocol;
+use aidb_redis::command::module_settings::BloomDefaults;
+use aidb_redis::persistence::rdb::module::Field;
+use aidb_redis::persistence::rdb::read_module_payload;
+use aidb_redis::resp::Protocol;
 use std::collections::BTreeMap;
 
 /// A command with the data before and after it.

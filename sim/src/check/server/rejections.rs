@@ -10,11 +10,11 @@ use super::errors::{cause_in, code, is_failure, is_ruled_out, is_whole};
 use super::{CheckResult, ServerModel, Words, ensure, has_bad_disk, keys_of, now_ns, spec_of};
 use crate::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, count, is_exempt, lately};
 use aidb::Error;
-use aidb::base::template::Template;
-use aidb::command::registry::{BLOCKING, NOSCRIPT, REACHES, READONLY, Spec, WHOLE};
-use aidb::command::slot::slot;
-use aidb::command::{Failure, refusals};
-use aidb::persistence::append_only::LACKS_LOADED_DATA;
+use aidb_engine::base::template::Template;
+use aidb_redis::command::registry::{BLOCKING, NOSCRIPT, REACHES, READONLY, Spec, WHOLE};
+use aidb_redis::command::slot::slot;
+use aidb_redis::command::{Failure, refusals};
+use aidb_redis::persistence::append_only::LACKS_LOADED_DATA;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a node may keep rejecting commands after its cluster looked healthy or its data was loaded.

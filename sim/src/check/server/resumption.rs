@@ -13,7 +13,7 @@ use super::history::WriteSet;
 use super::session::{Execution, SessionModel, port_of};
 use super::{CheckResult, Place, ServerModel, ensure};
 use crate::check::evidence::Time;
-use aidb::command::db::AttachmentEvent;
+use aidb_redis::command::db::AttachmentEvent;
 use std::collections::VecDeque;
 
 /// A session that serves a resumable connection.

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
-use aidb::command::find_command;
-use aidb::command::registry::{BLOCKING, REACHES, READONLY, Spec, WHOLE};
+use aidb_redis::command::find_command;
+use aidb_redis::command::registry::{BLOCKING, REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Only the first half of a pause is enforced, because the node's clock may run fast.

@@ -11,7 +11,7 @@ use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
 use crate::runtime::exemptions::{DISK_OR_STALL, Nodes, applies, count, since};
-use aidb::resp::Protocol;
+use aidb_redis::resp::Protocol;
 use std::rc::Rc;
 
 /// Time limit for a deposed leader to redirect its blocked clients.

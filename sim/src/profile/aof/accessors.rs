@@ -6,9 +6,9 @@ use super::shared::Shared;
 use crate::SimEnv;
 use crate::host::block_on;
 use crate::runtime::env::is_damaged;
-use aidb::aof::store::RecoveryReport;
 use aidb::aof::{Aof, CursorStart};
-use aidb::log::LogError;
+use aidb_engine::aof::store::RecoveryReport;
+use aidb_engine::log::LogError;
 use std::time::Duration;
 
 /// Checks a log that was just opened. The recovery oracle then checks its next ID.

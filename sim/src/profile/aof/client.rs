@@ -16,10 +16,10 @@ use crate::check::aof_record::{Stamp, StepId, encode};
 use crate::check::secrets;
 use crate::host::block_on;
 use aidb::aof::{Aof, CursorStart, Ticket};
-use aidb::base::coding::varint_len;
 use aidb::env::Env;
-use aidb::log::{LogError, Lsn};
 use aidb::{Error, ErrorKind, Result};
+use aidb_engine::base::coding::varint_len;
+use aidb_engine::log::{LogError, Lsn};
 use std::time::Duration;
 
 /// The most records that a dense run reads from each held cursor after a step.

@@ -10,8 +10,8 @@ use crate::runtime::env::{has_bad_sectors, is_damaged};
 use crate::{SimArchive, SimEnv};
 use aidb::aof::{Aof, SegmentEntry, SegmentStatus};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb::log::format::HEADER_BYTES;
-use aidb::log::names::segment_name;
+use aidb_engine::log::format::HEADER_BYTES;
+use aidb_engine::log::names::segment_name;
 use std::path::Path;
 
 /// Size of the regions at each end that hold headers and trailers. Corruption is biased towards them because they are

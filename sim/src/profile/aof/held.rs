@@ -10,7 +10,7 @@ use crate::check::aof_history::Got;
 use crate::host::block_on;
 use aidb::Result;
 use aidb::aof::{Cursor, CursorStart, CursorStream};
-use aidb::log::Visibility;
+use aidb_engine::log::Visibility;
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -12,8 +12,8 @@
 use super::process::DIR;
 use super::shared::Shared;
 use crate::{SimArchive, SimEnv};
-use aidb::aof::manifest::ManifestView;
 use aidb::env::{Disk, Env};
+use aidb_engine::aof::manifest::ManifestView;
 use std::collections::BTreeSet;
 use std::path::Path;
 

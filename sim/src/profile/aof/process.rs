@@ -14,7 +14,7 @@ use crate::{Harness, SimArchive, SimEnv, Violation};
 use aidb::ErrorKind;
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::{Env, EnvJoin};
-use aidb::log::LogError;
+use aidb_engine::log::LogError;
 use std::time::Duration;
 
 /// The log's directory.
@@ -143,7 +143,7 @@ impl common::Subject for Subject {
 
     fn state_hash(state: &State) -> u64 {
         let known = state.history.known.iter();
-        known.fold(0, |hash, (id, known)| aidb::base::hash::hash64(&known.stamp.step.to_le_bytes(), hash ^ id))
+        known.fold(0, |hash, (id, known)| aidb_engine::base::hash::hash64(&known.stamp.step.to_le_bytes(), hash ^ id))
     }
 }
 

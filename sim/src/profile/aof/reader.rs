@@ -15,8 +15,8 @@ use crate::check::aof_history::Got;
 use crate::check::aof_record::StepId;
 use aidb::aof::{Aof, AofReader, Cursor, CursorStart, Record, Until};
 use aidb::env::Env;
-use aidb::log::{LogError, Visibility};
 use aidb::{Error, ErrorKind, Result};
+use aidb_engine::log::{LogError, Visibility};
 use std::time::Duration;
 
 /// The most records that one scan reads.

@@ -8,10 +8,10 @@ use crate::profile::shared;
 use crate::runtime::env::is_damaged;
 use crate::{Fault, SimEnv, Violation};
 use aidb::aof::{Aof, Ticket};
-use aidb::base::coding::varint_len;
 use aidb::env::Env;
-use aidb::log::format::FRAME_BYTES;
 use aidb::{Error, ErrorKind};
+use aidb_engine::base::coding::varint_len;
+use aidb_engine::log::format::FRAME_BYTES;
 use std::ops::Range;
 
 /// Where an acknowledged append was written.

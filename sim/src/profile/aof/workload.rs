@@ -7,7 +7,7 @@ use crate::SimArchive;
 use crate::profile::grammar::Simplify;
 use crate::profile::steps::{self, Ending};
 use aidb::aof::{AofConfig, ArchiveConfig, FlushStrategy, Retention};
-use aidb::log::KeyRing;
+use aidb_engine::log::KeyRing;
 use arbitrary::Arbitrary;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -39,7 +39,7 @@ pub(super) const RENEWED: &str = "raft.replica_renewed";
 /// Returns the declared coverage points.
 pub(crate) fn coverage_points() -> Vec<&'static str> {
     #[cfg(target_os = "linux")]
-    return aidb::raft::MARKS.iter().copied().filter(|point| *point != RENEWED).collect();
+    return aidb_consensus::raft::MARKS.iter().copied().filter(|point| *point != RENEWED).collect();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
 }
@@ -47,7 +47,7 @@ pub(crate) fn coverage_points() -> Vec<&'static str> {
 /// Returns all planted bugs in the Raft and cluster layers.
 pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
     #[cfg(target_os = "linux")]
-    return [aidb::raft::PLANTED_BUGS, aidb::cluster::PLANTED_BUGS].concat();
+    return [aidb_consensus::raft::PLANTED_BUGS, aidb_consensus::cluster::PLANTED_BUGS].concat();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
 }
@@ -59,6 +59,8 @@ pub(crate) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
         raft::PLANTED.contains(bug) || !(BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))
     });
     #[cfg(target_os = "linux")]
-    bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| super::replicated::PLANTED.contains(bug)));
+    bugs.extend(
+        aidb_consensus::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| super::replicated::PLANTED.contains(bug)),
+    );
     bugs
 }

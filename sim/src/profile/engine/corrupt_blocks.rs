@@ -12,8 +12,8 @@ use crate::base::chooser::Salted;
 use crate::host::world;
 use crate::{SimEnv, roll};
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
-use aidb::lsm::table::salvage::Salvage;
 use aidb::{Durability, Engine, Options, Release, Result};
+use aidb_engine::lsm::table::salvage::Salvage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 

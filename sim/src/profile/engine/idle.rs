@@ -17,7 +17,7 @@ use super::workload::IdleJob;
 use crate::check::value::{KeyId, Stamp, StepId};
 use aidb::Result;
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb::log::verify::verify;
+use aidb_engine::log::verify::verify;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

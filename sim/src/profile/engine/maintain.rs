@@ -8,8 +8,8 @@ use crate::check::history::Promise;
 use crate::check::secrets;
 use crate::check::value::KeyId;
 use crate::host::block_on;
-use aidb::lsm::DiskLimit;
 use aidb::{Result, TransactionOptions};
+use aidb_engine::lsm::DiskLimit;
 
 impl Caller<'_> {
     pub(super) fn flush(&self) {

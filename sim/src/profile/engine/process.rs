@@ -16,7 +16,7 @@ use crate::check::{format_markers, secrets};
 use crate::profile::shared;
 use crate::{Harness, SimEnv};
 use aidb::env::{Env, EnvJoin};
-use aidb::lsm::DiskLimit;
+use aidb_engine::lsm::DiskLimit;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;

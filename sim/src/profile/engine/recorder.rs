@@ -393,10 +393,9 @@ impl Shared {
 
 /// Returns a hash of a database's content.
 pub(super) fn state_hash(history: &History) -> u64 {
-    history
-        .base
-        .iter()
-        .fold(0, |hash, (key, stamp)| aidb::base::hash::hash64(&stamp.step.to_le_bytes(), hash ^ u64::from(*key)))
+    history.base.iter().fold(0, |hash, (key, stamp)| {
+        aidb_engine::base::hash::hash64(&stamp.step.to_le_bytes(), hash ^ u64::from(*key))
+    })
 }
 
 /// Checks what the watchers received, and that the database still has the synced commits among that.

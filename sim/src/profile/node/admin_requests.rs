@@ -14,9 +14,9 @@ use crate::base::chooser::Salted;
 use crate::check::server::CheckResult;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
 use crate::runtime::server_program::specs;
-use aidb::command::registry::syntax::{Argument, Kind};
-use aidb::command::registry::{ADMIN, Spec};
 use aidb::env::Env;
+use aidb_redis::command::registry::syntax::{Argument, Kind};
+use aidb_redis::command::registry::{ADMIN, Spec};
 use std::time::Duration;
 
 const HAS_DEDICATED_STEP: &str = "a dedicated step sends it and tracks its effect";

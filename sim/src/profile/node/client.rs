@@ -7,16 +7,15 @@
 use super::observe::{current, report};
 use super::shared::{Shared, now_ns, world};
 use super::supervisor::PORT;
-use crate::SimEnv;
 use crate::check::redis::reply::Reply;
 use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
 use crate::host::{self, Listener, OUTSIDE, Stream, name_of};
-use crate::roll;
 use crate::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, applies, count, is_exempt, lately, since};
 use crate::runtime::scheduler::NODES_MAX;
-use aidb::base::template::Template;
-use aidb::command::{Failure, refusals};
-use aidb::persistence::append_only::LACKS_LOADED_DATA;
+use crate::{SimEnv, roll};
+use aidb_engine::base::template::Template;
+use aidb_redis::command::{Failure, refusals};
+use aidb_redis::persistence::append_only::LACKS_LOADED_DATA;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
@@ -66,7 +65,7 @@ fn bytes_of(words: &Command) -> Vec<Vec<u8>> {
 }
 
 pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
-    let mut out = aidb::resp::Encoder::new(aidb::resp::Protocol::Resp2);
+    let mut out = aidb_redis::resp::Encoder::new(aidb_redis::resp::Protocol::Resp2);
     for words in commands {
         out.array(words.len());
         for word in &bytes_of(words) {

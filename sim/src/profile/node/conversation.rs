@@ -11,8 +11,8 @@ use super::settings;
 use super::standby::KILL_REPLICAS;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
-use aidb::command::registry::{BLOCKING, READONLY, WRITE};
 use aidb::env::Env;
+use aidb_redis::command::registry::{BLOCKING, READONLY, WRITE};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -541,7 +541,7 @@ fn expand_word(word: &str, takes_payloads: bool) -> String {
     }
 
     if takes_payloads && let Some(mut payload) = serialized_value(word) {
-        aidb::persistence::rdb::end_payload(&mut payload);
+        aidb_redis::persistence::rdb::end_payload(&mut payload);
         return payload.into_iter().map(char::from).collect();
     }
     word.to_owned()

@@ -17,7 +17,7 @@ use crate::check::server::is_permanent_rejection;
 use crate::roll;
 use crate::runtime::exemptions::count;
 use crate::runtime::server_program::specs;
-use aidb::command::registry::{Spec, WHOLE, WRITE};
+use aidb_redis::command::registry::{Spec, WHOLE, WRITE};
 
 /// The commands are divided into this many shares, and each run checks one.
 const SHARES: u64 = 16;

@@ -17,7 +17,7 @@ use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
 use crate::{Harm, Spell, roll};
 use aidb::env::Env;
-use aidb::log::format::SegmentHeader;
+use aidb_engine::log::format::SegmentHeader;
 use std::ops::Range;
 
 /// Minimum interval between the two reads that confirm corruption.

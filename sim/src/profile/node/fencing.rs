@@ -11,8 +11,8 @@ use crate::base::chooser::Salted;
 use crate::check::redis::reply::Reply;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
-use aidb::command::db::{Class, ObservedCommit};
 use aidb::env::Env;
+use aidb_redis::command::db::{Class, ObservedCommit};
 use std::time::Duration;
 
 /// How long to wait for a request to reach the server.

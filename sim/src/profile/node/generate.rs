@@ -458,7 +458,7 @@ impl Generator {
             PointSet::Server => super::coverage_points(),
             PointSet::Frequent if self.topology.is_cluster() => vec!["server.replying", "server.confirming"],
             PointSet::Frequent => vec!["server.replying", "server.syncing"],
-            PointSet::Storage => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
+            PointSet::Storage => [aidb_engine::aof::MARKS, aidb_engine::lsm::MARKS].concat(),
         };
         let visits = if points == PointSet::Frequent { 100 } else { self.one_of(&[1, 3, 10]) };
         let disk_error = self.disk_error();

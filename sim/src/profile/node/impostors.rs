@@ -2,8 +2,10 @@
 
 use super::client::{Client, Connection, deadline};
 use super::supervisor::PORT;
-use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head};
 use aidb::env::NodeId;
+use aidb_consensus::cluster::bus::format::{
+    FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head,
+};
 
 const LINK_PORT: u16 = PORT + 10_000;
 /// How long an impostor waits for data.

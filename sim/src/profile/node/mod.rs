@@ -131,7 +131,7 @@ const CLIENT_VISIBLE_RAFT_BUGS: [&str; 2] = ["raft_ack_before_sync", "raft_reply
 
 /// Returns the bugs that can be planted.
 pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
-    use aidb::{command, persistence, replication, repository};
+    use aidb_redis::{command, persistence, replication, repository};
 
     let mut single = [command::PLANTED_BUGS, persistence::PLANTED_BUGS].concat();
     if command::HAS_HANDLER_BUGS {

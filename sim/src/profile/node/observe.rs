@@ -14,11 +14,11 @@ use crate::runtime::scheduler::Process;
 use crate::runtime::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
 use aidb::ErrorKind;
-use aidb::command::db::{AttachmentEvent, DatabaseSnapshot, Observed, Occasion};
-use aidb::command::slot::part_of;
-use aidb::command::{Databases, Failure};
 use aidb::env::{Env, EnvJoin};
-use aidb::lsm::GateEvent;
+use aidb_engine::lsm::GateEvent;
+use aidb_redis::command::db::{AttachmentEvent, DatabaseSnapshot, Observed, Occasion};
+use aidb_redis::command::slot::part_of;
+use aidb_redis::command::{Databases, Failure};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -97,8 +97,9 @@ pub(super) fn install(shared: Shared, driver: SimEnv) {
 /// votes until it is removed.
 #[cfg(target_os = "linux")]
 fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
-    use aidb::cluster::ReplicaStore;
-    use aidb::raft::{GroupId, ReplicaId, members::MemberEvent};
+    use aidb_consensus::cluster::ReplicaStore;
+    use aidb_consensus::raft::members::MemberEvent;
+    use aidb_consensus::raft::{GroupId, ReplicaId};
 
     if let Some(GroupId(group)) = event.downcast_ref() {
         // Raft numbers the groups from 1, and the model from 0.
@@ -130,7 +131,7 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
 /// Checks the metadata version that a node adopts, and the leases on it.
 #[cfg(target_os = "linux")]
 fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
-    use aidb::cluster::metadata::{ClusterMetadata, LeaseEvent};
+    use aidb_consensus::cluster::metadata::{ClusterMetadata, LeaseEvent};
 
     if let Some(metadata) = event.downcast_ref::<Arc<ClusterMetadata>>() {
         shared.with(|state| state.leases.note_adopted(node, metadata.cluster, metadata.revision));

@@ -15,8 +15,8 @@ use crate::runtime::exemptions::{
 };
 use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};
-use aidb::command::refusals::UNKNOWN_OUTCOME;
 use aidb::env::Env;
+use aidb_redis::command::refusals::UNKNOWN_OUTCOME;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

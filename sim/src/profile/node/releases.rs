@@ -20,9 +20,9 @@ use crate::roll;
 use crate::runtime::exemptions::{Cause, DISK, Lasts, Nodes, add_exemption, count, is_exempt, since};
 use crate::runtime::scheduler::NODES_MAX;
 use aidb::Release;
-use aidb::command::db::DatabaseSnapshot;
-use aidb::command::format::{Header, Kind};
-use aidb::lsm::GateEvent;
+use aidb_engine::lsm::GateEvent;
+use aidb_redis::command::db::DatabaseSnapshot;
+use aidb_redis::command::format::{Header, Kind};
 
 /// The protocol versions that a rolling upgrade may start from.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];

@@ -7,8 +7,8 @@
 use super::aging::{self, AGING_WORKLOADS, AgingWorkload};
 use crate::base::chooser::Salted;
 use crate::runtime::server_program::specs;
-use aidb::command::registry::syntax::{Argument, Kind};
-use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
+use aidb_redis::command::registry::syntax::{Argument, Kind};
+use aidb_redis::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -232,7 +232,7 @@ impl RequestGenerator {
     /// Picks one of the request's keys at random.
     pub(super) fn key_in(&mut self, request: &str) -> Option<String> {
         let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
-        let (_, spec) = aidb::command::find_command(&words)?;
+        let (_, spec) = aidb_redis::command::find_command(&words)?;
         let mut keys = Vec::new();
         spec.key_positions(&words, &mut |at| keys.push(words[at]));
 

@@ -15,7 +15,7 @@ pub(super) use crate::host::world;
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DiskState;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
-use aidb::command::{Databases, Store};
+use aidb_redis::command::{Databases, Store};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

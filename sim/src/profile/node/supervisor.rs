@@ -12,7 +12,7 @@ use crate::runtime::exemptions::{Cause, DISK, Nodes, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
-use aidb::membership::exits;
+use aidb_consensus::membership::exits;
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;

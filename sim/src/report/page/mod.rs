@@ -6,7 +6,7 @@
 pub(crate) mod nodes;
 
 use crate::{Event, Outcome, TraceEvent};
-use aidb::base::hash::Map;
+use aidb_engine::base::hash::Map;
 use serde::Serialize;
 
 const PAGE: &str = include_str!("page.html");
@@ -149,7 +149,8 @@ fn summary_events(trace: &[TraceEvent]) -> Vec<usize> {
 
 /// Returns whether this coverage point belongs to the storage engine rather than the application.
 fn is_engine_point(point: &str) -> bool {
-    let declared = [aidb::aof::MARKS, aidb::aof::STORE_MARKS, aidb::lsm::MARKS, aidb::lsm::TXN_MARKS];
+    let declared =
+        [aidb_engine::aof::MARKS, aidb_engine::aof::STORE_MARKS, aidb_engine::lsm::MARKS, aidb_engine::lsm::TXN_MARKS];
     declared.iter().any(|points| points.contains(&point))
 }
 

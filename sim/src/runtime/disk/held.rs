@@ -11,7 +11,7 @@
 use super::state::{DiskState, Node};
 use super::{SimDisk, live_world};
 use crate::runtime::world::{self, Caller, caller};
-use aidb_engine::internal::deleted_error;
+use aidb_engine::env::disk::deleted_error;
 use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::io;

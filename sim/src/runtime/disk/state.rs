@@ -6,8 +6,8 @@
 //! increase across the whole disk. A file's pending list is bounded, because adjacent appends are merged and the oldest
 //! changes are written back when the list gets long, as a kernel would.
 
-use aidb::base::hash::hash64;
 use aidb::env::DirEntry;
+use aidb_engine::base::hash::hash64;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::io;

@@ -3,7 +3,7 @@
 use super::change::{Change, DirChange};
 use super::state::{DiskState, Node, ROOT};
 use crate::base::trace::mix;
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 
 /// Which kinds of files have which kinds of unsynced changes, regardless of file numbers, offsets and contents.

@@ -3,7 +3,7 @@
 
 use crate::{SimEnv, host};
 use aidb::env::{Env, Mono};
-use aidb::runtime::{ListenOptions, Listener, Platform, Runtime, Signal};
+use aidb_consensus::runtime::{ListenOptions, Listener, Platform, Runtime, Signal};
 use std::any::Any;
 use std::future::poll_fn;
 use std::io;

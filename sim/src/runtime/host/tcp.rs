@@ -19,7 +19,7 @@ use super::{now_ns, process, sleep_until, world};
 use crate::base::chooser::roll;
 use crate::base::trace::Event;
 use crate::runtime::world::{Caller, World, caller};
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@ use crate::base::trace::mix;
 use crate::fault::At;
 use crate::runtime::scheduler::Core;
 use crate::runtime::world::World;
-use aidb::base::hash::{Map, hash64};
+use aidb_engine::base::hash::{Map, hash64};
 use std::any::Any;
 use std::cell::RefCell;
 use std::panic::Location;

@@ -13,7 +13,7 @@ pub(crate) use holds::Protocol;
 pub(crate) use holds::{Hold, HoldSurvey};
 
 use crate::base::trace::mix;
-use aidb::base::hash::hash64;
+use aidb_engine::base::hash::hash64;
 use std::cell::{Cell, RefCell};
 use std::panic::Location;
 use std::rc::Rc;

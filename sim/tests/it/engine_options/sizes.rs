@@ -2,9 +2,10 @@
 
 use super::{incompressible, pick, with_many_options};
 use aidb::env::Env;
-use aidb::log::verify::verify;
-use aidb::lsm::{CompactionStyle, DiskLimit};
+use aidb::lsm::CompactionStyle;
 use aidb::{Engine, KeyspaceOptions, Options, Result, WriteBatch};
+use aidb_engine::log::verify::verify;
+use aidb_engine::lsm::DiskLimit;
 use aidb_sim::SimEnv;
 use std::ops::Range;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Corrupt, slow and hung disks: one scenario per repair rule, plus randomized runs that add all other faults.
 
 use super::{Map, current_view, said, seeds};
-use aidb::cluster::repair_tables_of_node;
 use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, read_file, write_file_atomic};
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, RepairOptions, Result};
+use aidb_consensus::cluster::repair_tables_of_node;
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{FaultConfig, Harm, Rate, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};

@@ -6,7 +6,7 @@
 use super::disks::{self, Scenario};
 use super::{deadlines, said};
 use aidb::Result;
-use aidb::replicated::PLANTED_BUGS;
+use aidb_consensus::replicated::PLANTED_BUGS;
 use aidb_sim::Test;
 use aidb_sim::case::Case;
 use aidb_sim::profile::{Profile, replicated};

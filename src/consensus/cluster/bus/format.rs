@@ -68,10 +68,10 @@
 //!
 //! The body of RAFT is a list of [Raft messages](crate::raft::wire::format).
 
-use crate::base::checksum::crc32c;
-use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::env::NodeId;
 use crate::raft::GroupId;
+use aidb_engine::base::checksum::crc32c;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::env::NodeId;
 use std::collections::BTreeMap;
 
 /// Size of a frame header.
@@ -165,7 +165,7 @@ pub fn decode_part_head(mut head: [u8; FRAME_HEAD_BYTES]) -> Option<(FrameKind, 
 
 /// Returns whether `body` matches the checksum in `head`.
 pub fn is_intact(head: &[u8; FRAME_HEAD_BYTES], body: &[u8]) -> bool {
-    crate::base::coding::get_u32(head, 4) == Some(crc32c(&[], &[&head[8..], body]))
+    aidb_engine::base::coding::get_u32(head, 4) == Some(crc32c(&[], &[&head[8..], body]))
 }
 
 /// Identifies the sender at the start of a connection.
@@ -268,7 +268,7 @@ impl Greeting {
     pub const SILENT: Greeting =
         Greeting { speaks: 1, purpose: Purpose::Raft, cluster: 0, start: Start(0), met: Start(0) };
     /// The protocol version of this build.
-    pub const PROTOCOL_VERSION: u32 = crate::Release::CURRENT.protocol();
+    pub const PROTOCOL_VERSION: u32 = aidb_engine::Release::CURRENT.protocol();
 
     /// Appends the fields to a [`Hello`].
     pub fn put(&self, hello: &mut Vec<u8>) {

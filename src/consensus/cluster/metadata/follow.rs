@@ -8,10 +8,10 @@
 
 use super::{ClusterMetadata, NODES_MIN};
 use crate::cluster::Node;
-use crate::env::{Env, NodeId};
-use crate::planted;
 use crate::raft::{Members, ReplicaId, TargetMembership};
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 
 impl<E: Env> Node<E> {
@@ -22,7 +22,6 @@ impl<E: Env> Node<E> {
     }
 
     /// Reconciles this node's groups while the nodes in `silent` are unresponsive. Only the map's keys are used.
-    #[doc(hidden)]
     pub fn follow_metadata_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
         for (group, placement) in metadata.groups.iter().enumerate().take(self.groups()) {
             let is_meta = group == metadata.meta_group();

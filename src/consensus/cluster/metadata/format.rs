@@ -19,9 +19,9 @@
 //! `0200 02 0100000000000000 0200000000000000 00`.
 
 use super::{ClusterMetadata, Member, NodeState, Placement, SharedUsers};
-use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::env::NodeId;
 use crate::raft::ReplicaId;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 const HEAD: &[u8] = b"\x00roster";
@@ -30,16 +30,12 @@ const GROUP: &[u8] = b"\x00rostergroup";
 const SETTING: &[u8] = b"\x00rostersetting";
 const USERS: &[u8] = b"\x00rosterusers";
 /// Key for the users restored from a backup. It is not part of the metadata.
-#[doc(hidden)]
 pub const FIRST_USERS: &[u8] = b"\x00firstusers";
 /// Key for a restored cluster's backup origin, in hexadecimal. It is not part of the metadata.
-#[doc(hidden)]
 pub const FIRST_ORIGIN: &[u8] = b"\x00firstorigin";
 /// Common prefix of the keys that seed the initial metadata.
-#[cfg(feature = "replicated")]
 pub(crate) const FIRST: &[u8] = b"\x00first";
 /// Prefix for the metadata keys that a recovery carries over.
-#[cfg(feature = "replicated")]
 pub(crate) const FIRST_FORMER: &[u8] = b"\x00firstformer";
 /// The range that covers all metadata keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");

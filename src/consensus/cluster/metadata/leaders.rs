@@ -8,9 +8,9 @@
 //! **Checked by** `planner_converges_from_any_metadata`.
 
 use super::Placement;
-use crate::env::NodeId;
 use crate::raft::GroupId;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Returns a group and its next preferred leader, or `None` if leaders are as balanced as replica placement allows.

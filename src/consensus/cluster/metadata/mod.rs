@@ -28,9 +28,9 @@ pub mod stored;
 
 pub use plan::{Change, NodeReport, Seen, plan};
 
-use crate::env::NodeId;
 use crate::raft::{GroupId, ReplicaId, TargetMembership};
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes in a cluster, excluding removed ones.
@@ -96,11 +96,10 @@ pub struct Member {
 }
 
 /// A metadata lease event, for the simulator's checkers.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseEvent {
     /// The lease was renewed, so this node may rely on its metadata until the given time.
-    Renewed(crate::env::Mono),
+    Renewed(aidb_engine::env::Mono),
     /// A change was acknowledged. Holds the cluster ID and the revision.
     Acknowledged(u64, u64),
 }
@@ -206,7 +205,6 @@ impl ClusterMetadata {
     }
 
     /// Updates a node's address. Does nothing if the node is unknown.
-    #[doc(hidden)]
     pub fn set_address(&mut self, node: NodeId, address: String) {
         if let Some(member) = self.nodes.get_mut(&node).filter(|member| member.address != address) {
             member.address = address;

@@ -25,10 +25,10 @@
 use super::leaders::{next_preferred, next_preferred_in_zone};
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
 use crate::cluster::knobs;
-use crate::env::NodeId;
 use crate::raft::GroupId;
-use aidb_engine::internal::CurrentEnv;
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::env::NodeId;
+use aidb_engine::env::knob::CurrentEnv;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

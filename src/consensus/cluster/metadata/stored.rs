@@ -1,9 +1,9 @@
 //! Reads and writes the cluster metadata in the [store](Store) of the meta group.
 
 use super::{ClusterMetadata, format};
-use crate::base::{Error, Result};
-use crate::lsm::WriteBatch;
-use crate::store::Store;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::store::Store;
 
 /// Reads the metadata, or `None` if the cluster has none yet.
 ///
@@ -57,8 +57,8 @@ mod tests {
     use super::super::tests::members;
     use super::super::{COPIES, NodeState};
     use super::*;
-    use crate::env::{NodeId, StdEnv};
-    use crate::store::MemoryStore;
+    use aidb_engine::env::{NodeId, StdEnv};
+    use aidb_engine::store::MemoryStore;
 
     #[test]
     fn only_changes_are_written() {

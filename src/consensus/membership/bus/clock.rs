@@ -16,9 +16,10 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::env::{Mutex, NodeId};
 use crate::runtime::Platform;
-use aidb_engine::internal::{SharedSort, SortedMap};
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Mutex, NodeId};
 
 /// Number of clock reports kept per node.
 const REPORTS_KEPT: usize = 10;
@@ -200,7 +201,7 @@ impl Reports {
 mod tests {
     use super::*;
 
-    type Clocks = super::Clocks<crate::env::StdEnv>;
+    type Clocks = super::Clocks<aidb_engine::env::StdEnv>;
 
     /// The correct time when the monotonic clock reads 0.
     const TRUE_TIME: u64 = 100_000_000;

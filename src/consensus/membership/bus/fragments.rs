@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
 
 use super::frame::{Meter, Outbox, read, write_frame};
 use super::transport::broken;
-use crate::base::release::Release;
 use crate::cluster::bus::format::{
     BODY_BYTES_MAX, FRAME_HEAD_BYTES, FrameKind, FramePart, decode_part_head, is_intact, part_head,
 };
-use crate::env::Mutex;
 use crate::runtime::Platform;
+use aidb_engine::base::release::Release;
+use aidb_engine::env::Mutex;
 
 /// A heartbeat cannot overtake data in the socket's send buffer, which would otherwise grow to several megabytes.
 pub(super) const UNSENT_BYTES_MAX: u32 = 128 << 10;
@@ -114,7 +114,7 @@ impl Reassembler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     /// Queues a heartbeat once a large message has filled the socket. Returns how many bytes of that message arrive
     /// before the heartbeat.

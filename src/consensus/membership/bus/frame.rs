@@ -1,7 +1,7 @@
 //! Frame I/O for node connections, the `Outbox` send queue, and the [`Meter`] traffic counter.
 
 use crate::membership::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,14 +11,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 
 use super::transport::broken;
-use crate::base::coding::put_u64;
 use crate::cluster::bus::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
 use crate::cluster::bus::gossip::format::{Credentials, decode_replaced};
-use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
+use aidb_engine::base::coding::put_u64;
+use aidb_engine::planted;
 
 /// Space for ASK and TOLD frames in an outbox that is otherwise full. A leader keeps resending a large entry to a
 /// follower whose disk is full, and that follower still needs answers to learn that it is lagging.
@@ -203,12 +203,12 @@ mod tests {
     #[test]
     fn outbox_is_bounded_when_peer_stops_reading() {
         for (bug, kept) in [("", 16), ("link_outbox_unbounded", 100)] {
-            crate::env::plant(bug);
+            aidb_engine::env::plant(bug);
             let mut outbox = Outbox::default();
             let message = Bytes::from(vec![0; 1 << 20]);
             let mut taken = 0;
             for _ in 0..100 {
-                taken += usize::from(outbox.push::<crate::env::StdEnv>(FrameKind::Raft, message.clone()));
+                taken += usize::from(outbox.push::<aidb_engine::env::StdEnv>(FrameKind::Raft, message.clone()));
             }
             assert_eq!((taken, outbox.messages.len()), (kept, kept));
         }
@@ -218,8 +218,8 @@ mod tests {
     fn large_entry_leaves_room_for_answers() {
         let mut outbox = Outbox::default();
         let answer = Bytes::from(vec![0; REQUEST_RESERVE_BYTES / 2]);
-        let push = |outbox: &mut Outbox, kind| outbox.push::<crate::env::StdEnv>(kind, answer.clone());
-        assert!(outbox.push::<crate::env::StdEnv>(FrameKind::Raft, vec![0; 16 << 20].into()));
+        let push = |outbox: &mut Outbox, kind| outbox.push::<aidb_engine::env::StdEnv>(kind, answer.clone());
+        assert!(outbox.push::<aidb_engine::env::StdEnv>(FrameKind::Raft, vec![0; 16 << 20].into()));
 
         let kinds = [FrameKind::Raft, FrameKind::Told, FrameKind::Ask, FrameKind::Told];
         assert_eq!(kinds.map(|kind| push(&mut outbox, kind)), [false, true, true, false]);
@@ -230,14 +230,14 @@ mod tests {
     #[test]
     fn raft_messages_take_priority_over_pubsub() {
         for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
-            crate::env::plant(bug);
+            aidb_engine::env::plant(bug);
             let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
             let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
             let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10, ..Outbox::default() };
-            assert_eq!(outbox.take_published::<crate::env::StdEnv>().len(), ahead);
+            assert_eq!(outbox.take_published::<aidb_engine::env::StdEnv>().len(), ahead);
             outbox.messages.clear();
             assert_eq!(
-                outbox.take_published::<crate::env::StdEnv>().len(),
+                outbox.take_published::<aidb_engine::env::StdEnv>().len(),
                 64.min(100 - ahead),
                 "Raft gets another turn after these"
             );

@@ -23,12 +23,12 @@ use super::passwords::{Passwords, UNPROVEN};
 use super::transport::broken;
 use crate::cluster::bus::format::{Greeting, Hello, Purpose};
 use crate::cluster::bus::gossip::format::Credentials;
-use crate::env::NodeId;
 use crate::membership::address::ListedNode;
 use crate::membership::settings::SettingNames;
-use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
+use aidb_engine::env::NodeId;
+use aidb_engine::planted;
 
 /// The HELLO version sent to untrusted peers. Released versions reject it before recording the other fields.
 const WITHHELD: u32 = 0;

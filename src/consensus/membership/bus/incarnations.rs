@@ -16,11 +16,12 @@
 //! can avoid needing such a witness, because to everyone else the stale copy looks like the node after a power loss.
 
 use crate::cluster::bus::format::Start;
-use crate::env::NodeId;
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
-use aidb_engine::internal::{SortedMap, logging};
+use aidb_engine::base::logging;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::NodeId;
 
 const HISTORY_LEN: usize = 100;
 /// The ID that stands for the local node in the file.
@@ -129,7 +130,7 @@ impl<P: Platform> Incarnations<P> {
 #[allow(clippy::disallowed_methods, reason = "tests of real files")]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     #[test]
     fn detects_directory_restored_from_old_copy() {

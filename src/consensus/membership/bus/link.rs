@@ -49,20 +49,20 @@ use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, wri
 use super::peer_ids::PeerIdentities;
 use super::transport::{Guard, Wire, broken, reason};
 use super::versions::Versions;
-use crate::base::release::Release;
 use crate::cluster::bus::format::{
     BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, encode_published, encode_shard_published,
 };
 use crate::cluster::bus::gossip::format::{Gossip, GroupView, Vitals};
 use crate::cluster::bus::request::format::Outcome;
-use crate::env::{Mutex, Net, NodeId, RwLock};
 use crate::membership::address::ListedNode;
 use crate::membership::node_list::NodeList;
-use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
 use crate::runtime::{Network, Platform};
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
+use aidb_engine::base::release::Release;
+use aidb_engine::env::{Mutex, Net, NodeId, RwLock};
+use aidb_engine::planted;
 
 /// Maximum bytes of pub/sub messages queued for a peer.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
@@ -855,7 +855,6 @@ impl<P: Platform> Links<P> {
     }
 
     /// Returns the protocol version last negotiated with `node`, or `None` if it has not connected since startup.
-    #[doc(hidden)]
     pub fn last_version(&self, node: NodeId) -> Option<u32> {
         Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::address::ListedNode;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::env::NodeId;
+use aidb_engine::env::NodeId;
 use passwords::Passwords;
 use transport::Wire;
 
@@ -23,7 +23,7 @@ pub mod peer_ids;
 pub mod request;
 pub mod tls;
 pub mod transport;
-pub(crate) mod versions;
+pub mod versions;
 
 /// Serves a client connection proxied by another node.
 pub type ServeClient = Box<dyn FnOnce(Wire) + Send>;

@@ -15,9 +15,9 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::base::coding::put_u64;
 use crate::cluster::bus::format::Hello;
 use crate::cluster::bus::gossip::format::Proof;
+use aidb_engine::base::coding::put_u64;
 
 /// The rejection message for a server without a valid password proof.
 pub const UNPROVEN: &str = "the cluster has a password: give this server the same --requirepass or users, or all nodes a --cluster-secret-file";

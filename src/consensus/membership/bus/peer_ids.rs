@@ -12,11 +12,11 @@ use std::path::Path;
 
 use super::incarnations::Incarnations;
 use crate::cluster::bus::format::{Greeting, Start};
-use crate::env::{Mutex, NodeId};
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Mutex, NodeId};
 
 /// The log identities that this node has recorded for its peers.
 pub struct PeerIdentities<P: Platform> {
@@ -129,8 +129,7 @@ impl<P: Platform> PeerIdentities<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
-    use crate::env::{Env, write_file_atomic};
+    use aidb_engine::env::{Env, StdEnv, write_file_atomic};
 
     #[test]
     fn a_peer_that_returns_with_another_log_is_rejected() {

@@ -19,10 +19,10 @@ use super::link::{Links, VERSION_WITH_REQUESTS, connect};
 use super::transport::{Sockets, Wire, broken};
 use crate::cluster::bus::format::{FrameKind, Purpose};
 use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
-use crate::env::NodeId;
 use crate::membership::address::ListedNode;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
+use aidb_engine::env::NodeId;
 
 /// Maximum size of a request or reply.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;

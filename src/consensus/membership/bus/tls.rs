@@ -39,7 +39,7 @@ use rustls::{
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::env::{Disk, Env, StdEnv, read_file};
+use aidb_engine::env::{Disk, Env, StdEnv, read_file};
 
 /// Minimum secret length: 24 random bytes in Base64.
 const SECRET_CHARS_MIN: usize = 32;

@@ -17,13 +17,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::tls::ClusterSecrets;
-use crate::env::Mutex;
 use crate::failure;
 use crate::membership::address::bind_ip;
 use crate::membership::{Failure, Program};
 use crate::runtime::tasks::{resolve, run_blocking, timeout};
 use crate::runtime::{ListenOptions, Listener, Network, Platform, Replayed, Runtime};
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
+use aidb_engine::env::Mutex;
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -200,7 +200,7 @@ pub fn reason(error: &io::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Env, write_file_atomic};
+    use aidb_engine::env::{Env, write_file_atomic};
 
     use tokio::io::{AsyncWriteExt, duplex};
 
@@ -209,19 +209,19 @@ mod tests {
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     struct Node {
-        guard: Guard<crate::env::StdEnv>,
+        guard: Guard<aidb_engine::env::StdEnv>,
         file: tempfile::NamedTempFile,
     }
 
     impl Node {
         fn new(secrets: &str) -> Node {
             let file = tempfile::NamedTempFile::new().unwrap();
-            write_file_atomic(crate::env::StdEnv.disk(), file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(aidb_engine::env::StdEnv.disk(), file.path(), secrets.as_bytes()).unwrap();
             Node { guard: Guard::open(Program::Server, file.path()).unwrap(), file }
         }
 
         fn change(&self, secrets: &str) {
-            write_file_atomic(crate::env::StdEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(aidb_engine::env::StdEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
         }
 
         /// Returns whether a message sent to `other` is echoed back.

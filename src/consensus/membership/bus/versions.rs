@@ -12,12 +12,11 @@ use std::sync::Arc;
 use super::frame::own_version;
 use super::link::Links;
 use super::transport::broken;
-use crate::Release;
-use crate::base::release::Need;
-use crate::env::NodeId;
-use crate::planted;
 use crate::runtime::Platform;
-use aidb_engine::internal::Needs;
+use aidb_engine::base::needs::Needs;
+use aidb_engine::base::release::Need;
+use aidb_engine::env::NodeId;
+use aidb_engine::{Release, planted};
 
 /// Constraints on the protocol versions that a node's connections may use.
 pub(crate) struct Versions {

@@ -12,14 +12,14 @@
 
 use super::storage::RaftStorage;
 use super::{HEARTBEAT_TICKS, RaftCore};
-use crate::base::Result;
-use crate::env::{Env, Net};
-use crate::planted;
 use crate::raft::knobs;
 use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ProgressState, RawNode};
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::base::Result;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Env, Net};
+use aidb_engine::planted;
 
 /// A backlogged link is still checked for lost entries at this interval, in case the backlog never clears.
 const RESEND_TICKS: u64 = 50;

@@ -4,12 +4,12 @@
 //! it is committed. **Tripped by** `raft_change_before_known`.
 
 use super::RaftCore;
-use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::planted;
 use crate::raft::convert::{are_same, change_to_proto, entry_to_proto};
 use crate::raft::members::{MemberChange, Members};
 use crate::raft::types::{Entry, ReplicaId};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 impl<E: Env> RaftCore<E> {
     /// Returns whether the membership has ever changed, or the log holds a pending change.

@@ -16,10 +16,6 @@
 //! `entries_are_handed_out_when_they_are_durable_here`.
 
 use super::RaftCore;
-use crate::base::coding::get_u64;
-use crate::env::Env;
-use crate::log::Lsn;
-use crate::planted;
 use crate::raft::convert::{entry_from_proto, message_from_proto};
 use crate::raft::knobs;
 use crate::raft::members::is_change;
@@ -27,7 +23,11 @@ use crate::raft::types::{Entry, EntryId, Generation, HardState};
 use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ReadState, Ready};
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::base::coding::get_u64;
+use aidb_engine::env::Env;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::log::Lsn;
+use aidb_engine::planted;
 
 /// A raft-rs `Ready` whose frame is not durable yet.
 pub(in crate::raft) struct PendingReady {

@@ -9,10 +9,10 @@
 //! Source: tikv/raft-rs, pull request 557.
 
 use super::RaftCore;
-use crate::env::Env;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Message;
 use ::raft::ProgressState;
+use aidb_engine::env::Env;
 
 impl<E: Env> RaftCore<E> {
     /// Raises a rejection's hint to the sender's match index. Returns `None` if the sender has since acknowledged the

@@ -26,14 +26,14 @@
 //! acknowledges no entries until that request is answered.
 
 use super::{ELECTION_TICKS, RaftCore, RaftStorage};
-use crate::base::Result;
-use crate::env::Env;
-use crate::planted;
 use crate::raft::log::BASE;
 use crate::raft::members::{MemberChange, Members};
 use crate::raft::types::{EntryId, Generation, ReplicaId};
 use crate::raft::wire::format::{Condition, Fitness, Message, MessageKind, decode_members, encode_members};
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::Result;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::cmp::Reverse;
 
 /// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that

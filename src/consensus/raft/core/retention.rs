@@ -10,12 +10,12 @@
 //! lack. After a restart, that means all entries until the first heartbeat. **Tripped by** `repair_follower_truncates`.
 
 use super::RaftCore;
-use crate::env::Env;
-use crate::planted;
 use crate::raft::knobs;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind};
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::Env;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::planted;
 
 impl<E: Env> RaftCore<E> {
     /// Returns the slowest peer's match index, unless this is a follower that should leave that peer to the leader.

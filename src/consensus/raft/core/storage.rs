@@ -1,8 +1,6 @@
 //! [`RaftStorage`]: exposes a replica's log and applied state to the `raft` crate.
 
 use super::{ELECTION_TICKS, HEARTBEAT_TICKS};
-use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::raft::convert::{entry_to_proto, members_to_proto, snapshot_to_proto};
 use crate::raft::knobs;
 use crate::raft::log::GroupLog;
@@ -10,7 +8,9 @@ use crate::raft::members::Members;
 use crate::raft::types::{EntryId, HardState, ReplicaId};
 use ::raft::eraftpb as proto;
 use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError};
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::env::knob::CurrentEnv;
 use std::cell::OnceCell;
 
 /// The raft-rs storage adapter for a group's log.

@@ -1,7 +1,6 @@
 //! Tests for the guards around raft-rs. Each also demonstrates the raft-rs behavior that it guards against.
 
 use super::*;
-use crate::log::test_env::TestEnv;
 use crate::raft::knobs::FOLLOWER_LOG_BYTES_MAX;
 use crate::raft::log::{LogConfig, NodeLog};
 use crate::raft::members::NewRole;
@@ -10,6 +9,7 @@ use crate::raft::wire::format::Condition;
 use ::bytes::Bytes;
 use ::raft::Config;
 use ::raft::eraftpb::MessageType;
+use aidb_engine::log::test_env::TestEnv;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -151,7 +151,7 @@ fn a_node_that_lost_entries_reports_damage() {
 #[expect(clippy::disallowed_types, reason = "the channel never blocks")]
 fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
     struct Backlogged(std::sync::mpsc::Sender<&'static str>);
-    impl crate::env::Net for Backlogged {
+    impl aidb_engine::env::Net for Backlogged {
         fn send(&self, _: NodeId, _: Bytes) {
             self.0.send("entries").unwrap();
         }
@@ -184,7 +184,7 @@ fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
 #[test]
 fn a_lagging_followers_window_grows_only_while_its_link_keeps_up() {
     struct Link(bool);
-    impl crate::env::Net for Link {
+    impl aidb_engine::env::Net for Link {
         fn send(&self, _: NodeId, _: Bytes) {}
         fn is_backlogged(&self, _: NodeId) -> bool {
             self.0

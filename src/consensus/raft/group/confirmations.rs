@@ -10,9 +10,9 @@
 //! **Invariant:** a request is confirmed only by an entry or read index that the leader issued after it arrived.
 //! **Tripped by** `raft_old_proof_counts`.
 
-use crate::env::Env;
-use crate::planted;
 use crate::raft::machine::{Confirmation, LeaderTerm, OnConfirmed};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// A group's outstanding confirmation requests.
 #[derive(Default)]

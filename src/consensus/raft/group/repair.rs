@@ -2,21 +2,20 @@
 //! protocol is described in `core::repair`.
 
 use super::GroupDriver;
-use crate::base::Result;
-use crate::env::{Env, NodeId};
 use crate::raft::log::BASE;
 use crate::raft::types::{EntryId, ReplicaId};
 use crate::raft::wire::format::{Fitness, Message, MessageKind};
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, NodeId};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 
 /// The next step for a corrupt or empty replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RepairOrder {
+pub enum RepairOrder {
     /// Request a snapshot.
     Copy,
     /// Drop the local data to make room for a snapshot.
     Discard,
-    #[cfg(feature = "replicated")]
     Wait,
 }
 

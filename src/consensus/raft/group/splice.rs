@@ -19,10 +19,10 @@
 
 use super::GroupDriver;
 use super::repair::RepairOrder;
-use crate::env::Env;
 use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, ReplicaId};
 use crate::raft::wire::format::Fitness;
+use aidb_engine::env::Env;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Number of ticks allowed for replicas to learn each other's conditions.

@@ -11,13 +11,13 @@
 //! elections.
 
 use super::GroupDriver;
-use crate::env::{Env, NodeId};
-use crate::planted;
 use crate::raft::knobs;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Fitness;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of ticks for which the preferred leader must be reachable before a transfer.

@@ -7,11 +7,11 @@
 //! corrupt replicas.
 
 use super::GroupDriver;
-use crate::env::Env;
-use crate::planted;
 use crate::raft::knobs;
 use crate::raft::wire::format::Fitness;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::Env;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::planted;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of entries retained for standbys, because each takes 24 bytes of memory.

@@ -1,8 +1,8 @@
 //! Tests for the node log: durability, encryption, truncation and corruption.
 
 use super::*;
-use crate::log::test_env::TestEnv;
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
+use aidb_engine::log::test_env::TestEnv;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -157,7 +157,7 @@ fn encrypted_log_requires_its_key() {
 
     let text = b"entry 39 of 2";
     assert!(env.files().iter().all(|path| !env.read(path).windows(text.len()).any(|bytes| bytes == text)));
-    assert_eq!(*open(&env.fork_durable(), 1).err().unwrap().kind(), crate::ErrorKind::Key);
+    assert_eq!(*open(&env.fork_durable(), 1).err().unwrap().kind(), aidb_engine::ErrorKind::Key);
 }
 
 #[test]

@@ -2,13 +2,12 @@
 //! segments, and transfers snapshots.
 
 use super::{Node, warn_unless_fatal};
-use crate::base::Result;
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
-use aidb_engine::internal::CurrentEnv;
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Result, logging};
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;

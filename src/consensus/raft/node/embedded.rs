@@ -1,8 +1,6 @@
 //! Methods for applications that embed a [`Node`] and read the local replica regardless of which node leads.
 
 use super::Node;
-use crate::base::Result;
-use crate::env::{Env, Mono, NodeId};
 use crate::raft::core::RaftCore;
 use crate::raft::format::ENTRY_HEAD_BYTES;
 use crate::raft::members::without_change;
@@ -10,6 +8,8 @@ use crate::raft::outbox::Outbox;
 use crate::raft::snapshot::window::{WINDOW_BYTES, WindowConfig};
 use crate::raft::wire::format::{Message, MessageKind};
 use crate::raft::{Entry, GroupId, LeaderTerm};
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, Mono, NodeId};
 use std::sync::atomic::Ordering;
 
 impl<E: Env> Node<E> {
@@ -35,7 +35,7 @@ impl<E: Env> Node<E> {
 
     /// Reads about `bytes` of applied entries starting at index `from`, or returns `None` if that entry has been
     /// truncated. May block.
-    pub(crate) fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
+    pub fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
         self.with_core(group, |core| {
             let applied = core.applied_to();
             let log = core.log();
@@ -49,7 +49,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Reads about `bytes` of the applied entries before index `end`, or none if those have been truncated. May block.
-    pub(crate) fn applied_entries_before(&self, group: GroupId, end: u64, bytes: u64) -> Result<Vec<Entry>> {
+    pub fn applied_entries_before(&self, group: GroupId, end: u64, bytes: u64) -> Result<Vec<Entry>> {
         self.with_core(group, |core| {
             let end = end.min(core.applied_to() + 1);
             let log = core.log();
@@ -66,7 +66,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the term of the last applied entry that has data, or a later one if it has been truncated. May block.
-    pub(crate) fn last_data_term(&self, group: GroupId) -> u64 {
+    pub fn last_data_term(&self, group: GroupId) -> u64 {
         self.with_core(group, |core| {
             let mut index = core.applied_to();
             let entries = core.log().entries();
@@ -81,7 +81,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Makes the log retain its last `bytes` for standbys, as long as that costs nothing but disk space.
-    pub(crate) fn retain_for_standbys(&self, group: GroupId, bytes: u64) {
+    pub fn retain_for_standbys(&self, group: GroupId, bytes: u64) {
         self.group(group).standby_bytes.store(bytes, Ordering::Relaxed);
     }
 
@@ -91,12 +91,12 @@ impl<E: Env> Node<E> {
     }
 
     /// Requests a single attempt, on the next tick, to transfer leadership away from this node.
-    pub(crate) fn hand_over(&self, group: GroupId, lead: LeaderTerm) {
+    pub fn hand_over(&self, group: GroupId, lead: LeaderTerm) {
         self.group(group).unwanted_lead.store(lead.0, Ordering::Relaxed);
     }
 
     /// Asks the group's leader to transfer leadership to this node. The request may be lost or ignored.
-    pub(crate) fn request_lead(&self, group: GroupId) {
+    pub fn request_lead(&self, group: GroupId) {
         let leader = self.leader(group).filter(|leader| *leader != self.number());
         let Some(leader) = self.members(group).all().find(|replica| Some(replica.node()) == leader) else { return };
 
@@ -108,7 +108,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Like [`keep_leads`](Self::keep_leads), but only for the terms in which this node leads now.
-    pub(crate) fn keep_current_leads(&self) {
+    pub fn keep_current_leads(&self) {
         for group in &self.groups {
             group.kept_lead.store(group.leader_term().unwrap_or_default().0, Ordering::Relaxed);
         }
@@ -135,13 +135,13 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns when the oldest snapshot that a group is sending was taken.
-    pub(crate) fn oldest_snapshot(&self, group: GroupId) -> Option<Mono> {
+    pub fn oldest_snapshot(&self, group: GroupId) -> Option<Mono> {
         let taken_at = self.group(group).snapshots.oldest_taken_at.load(Ordering::Relaxed);
         (taken_at != u64::MAX).then_some(Mono(taken_at))
     }
 
     /// Makes a group give up the outgoing snapshots that it took by `time`.
-    pub(crate) fn expire_snapshots(&self, group: GroupId, time: Mono) {
+    pub fn expire_snapshots(&self, group: GroupId, time: Mono) {
         self.group(group).snapshots.expired_before.store(time.0 + 1, Ordering::Relaxed);
     }
 

@@ -1,9 +1,9 @@
 //! Methods for monitoring a [`Node`]'s disk and directing repairs. None of them blocks on a Raft worker or on I/O.
 
 use super::Node;
-use crate::env::Env;
-use crate::log::Log;
 use crate::raft::{Generation, GroupId, RepairOrder};
+use aidb_engine::env::Env;
+use aidb_engine::log::Log;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -53,20 +53,20 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the total snapshot bytes received since startup.
-    pub(crate) fn received_bytes(&self) -> u64 {
+    pub fn received_bytes(&self) -> u64 {
         self.groups.iter().map(|group| group.snapshots.received_bytes.load(Relaxed)).sum()
     }
 
     /// Sets the group's corrupt generation (numbered copy of its data), if any, and the next repair step for a corrupt
     /// or empty replica.
-    pub(crate) fn set_damaged(&self, group: GroupId, generation: Option<Generation>, order: RepairOrder) {
+    pub fn set_damaged(&self, group: GroupId, generation: Option<Generation>, order: RepairOrder) {
         let flags = &self.group(group).repair;
         flags.order.store(order as u8, Relaxed);
         flags.damaged.store(generation.map_or(0, |generation| generation.0), Relaxed);
     }
 
     /// Reports that corruption prevents this node from serving a group.
-    pub(crate) fn set_unreadable(&self, group: GroupId) {
+    pub fn set_unreadable(&self, group: GroupId) {
         self.group(group).snapshots.is_unreadable.store(true, Relaxed);
     }
 

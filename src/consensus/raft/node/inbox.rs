@@ -4,14 +4,14 @@
 //! queued until the next tick. A *round* (one pass of the worker loop) handles them before it ticks, so they cannot
 //! cause an early timeout.
 
-use crate::env::NodeId;
 use crate::raft::knobs;
 use crate::raft::machine::{LeaderTerm, OnConfirmed};
 use crate::raft::members::TargetMembership;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
-use aidb_engine::internal::CurrentEnv;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::NodeId;
+use aidb_engine::env::knob::CurrentEnv;
 
 /// Input for a worker's next round.
 #[derive(Default)]

@@ -6,10 +6,10 @@
 
 use super::worker::WorkerState;
 use super::{Node, TICK};
-use crate::env::{Env, Mono};
 use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::wire::format::Message;
+use aidb_engine::env::{Env, Mono};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Assumed minimum disk throughput, in bytes per tick.

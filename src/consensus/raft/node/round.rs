@@ -11,15 +11,15 @@
 use super::large_entries::ticks_to_write;
 use super::worker::{PendingFrame, WorkerState};
 use super::{Node, TICK};
-use crate::base::Result;
-use crate::env::{Env, Mono};
 use crate::raft::format::ENTRY_HEAD_BYTES;
 use crate::raft::group::GroupDriver;
 use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
-use aidb_engine::internal::{ErrorExt, SortedMap};
+use aidb_engine::base::Result;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, Mono};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -3,13 +3,13 @@
 
 use super::TICK;
 use super::inbox::Inbox;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, NodeId, Underway};
 use crate::raft::core::PendingReady;
 use crate::raft::group::GroupDriver;
 use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mono, Mutex, NodeId, Underway};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -14,11 +14,11 @@
 //! has dropped an entry that it will need. **Checked by** `a_transfer_outlasts_its_leader_while_that_answers`.
 
 use super::{IncomingSnapshot, Snapshots, reply};
-use crate::env::{Env, Mono};
 use crate::raft::knobs;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind};
 use ::bytes::Bytes;
+use aidb_engine::env::{Env, Mono};
 
 /// After this many retry intervals of silence, either end gives up an orphan.
 const SILENT_RETRIES_MAX: u32 = 3;

@@ -9,13 +9,13 @@
 //! messages need no timer here.
 
 use super::{Snapshots, chunk_for, probe_reply};
-use crate::env::{Env, NodeId};
-use crate::planted;
 use crate::raft::machine::SnapshotReader;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Message;
 use ::bytes::Bytes;
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

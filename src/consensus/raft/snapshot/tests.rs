@@ -1,11 +1,11 @@
 //! Tests a snapshot transfer between two nodes, one round trip at a time.
 
 use super::*;
-use crate::env::NodeId;
-use crate::log::test_env::TestEnv;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::Entry;
 use crate::raft::wire::format::decode_messages;
+use aidb_engine::env::NodeId;
+use aidb_engine::log::test_env::TestEnv;
 
 const CHUNKS: u8 = 60;
 const WINDOW_CHUNKS: usize = 8;

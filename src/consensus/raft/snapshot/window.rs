@@ -14,7 +14,6 @@ use ::bytes::Bytes;
 use std::collections::VecDeque;
 
 /// Maximum bytes in flight. This fills 1 Gbit/s at 80 ms, and leaves room in the 16 MiB that a link may queue.
-#[cfg(feature = "replicated")]
 pub(in crate::raft) const WINDOW_BYTES: usize = 12 << 20;
 /// Maximum number of chunks sent ahead of their requests.
 const CHUNKS_AHEAD_MAX: usize = 12;

@@ -1,11 +1,11 @@
 //! Tests the expiry of outgoing snapshots that pin too much data.
 
 use super::Numbers;
-use crate::env::{Net, NodeId};
-use crate::log::test_env::TestEnv;
 use crate::raft::GroupId;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::wire::format::{Message, MessageKind};
+use aidb_engine::env::{Net, NodeId};
+use aidb_engine::log::test_env::TestEnv;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

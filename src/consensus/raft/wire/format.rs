@@ -51,12 +51,12 @@
 //! Example: in group 1, node 2 votes for node 1 in term 5:
 //! `01000000 06 00 0000 0200000000000000 0100000000000000 0500000000000000`.
 
-use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::env::NodeId;
 use crate::raft::format::{copy, put_entry, take_entry};
 use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::env::NodeId;
 
 /// The message type. Discriminants match the `raft` crate's, where it has the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

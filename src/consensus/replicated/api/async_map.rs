@@ -5,16 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command_data::{check_size, checked};
-use crate::base::key::ValueKind;
-use crate::base::{Error, Result};
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::format::{Write, begin_entry, put_write};
-use crate::env::StdEnv;
-use crate::lsm::ttl;
-use crate::lsm::{Value, WriteBatch};
 use crate::membership::changes::Unanswered;
-#[allow(unused_imports, reason = "for doc links, which `aidb` inlines from a build without `cfg(doc)`")]
-use crate::replicated::Replicated;
 use crate::replicated::client::backlog::{Charge, Drain};
 use crate::replicated::client::call_queue::CallQueue;
 use crate::replicated::client::queries::run_query;
@@ -29,12 +22,17 @@ use crate::replicated::storage::expiry::Unexpired;
 use crate::replicated::supervisor::Shared;
 use crate::replicated::sync::promise::{Call, Promise};
 use crate::replicated::typed::reserved::{check_untyped, has_map_key, is_map_key};
+#[allow(unused_imports, reason = "for doc links, which `aidb` inlines from a build without `cfg(doc)`")]
 use crate::replicated::{
-    Cache, Election, Lease, LeaseId, Lock, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch,
+    Cache, Election, Lease, LeaseId, Lock, Replicated, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait,
+    Watch,
 };
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
-use aidb_engine::internal::{ErrorExt, WriteBatchExt};
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::{Value, WriteBatch, ttl};
 
 /// How often to check whether the local replica is ready.
 const WRITE_IN_CALLBACK: &str = "cannot write through a handle inside an `update` closure or a command, which may run \
@@ -51,11 +49,11 @@ const TASK_BYTES: usize = 8 << 10;
 ///
 /// A call starts when its method returns, not when it is awaited. Writes take effect in that order, even across clones.
 /// A read sees a write once the write's [`Call`] has completed. Calls fail with the same errors as the blocking API, or
-/// with [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many
+/// with [`WouldBlock`](aidb_engine::ErrorKind::WouldBlock) while [too many
 /// calls](crate::replicated::Cluster::waiting_bytes_max) are waiting.
 ///
 /// ```no_run
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
 /// let db = db.to_async();
 /// let first = db.put("state", "packed");
@@ -117,8 +115,8 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Returns a handle on which each call has a deadline `time` after it starts, instead of
     /// [`Cluster::timeout`](crate::replicated::Cluster::timeout).
     ///
-    /// At the deadline, the call is cancelled and fails with [`TimedOut`](crate::ErrorKind::TimedOut), or with
-    /// [`Unknown`](crate::ErrorKind::Unknown) if it is a write that may have reached the leader. Prefer this to your
+    /// At the deadline, the call is cancelled and fails with [`TimedOut`](aidb_engine::ErrorKind::TimedOut), or with
+    /// [`Unknown`](aidb_engine::ErrorKind::Unknown) if it is a write that may have reached the leader. Prefer this to your
     /// runtime's timeout, which would leave the call running.
     #[must_use = "only the returned calls have the deadline"]
     pub fn with_timeout(&self, time: Duration) -> AsyncReplicated<P> {

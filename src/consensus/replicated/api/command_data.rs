@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::scan::{Overlay, Scan, SharedHidden, span, split_put};
-use crate::base::{Error, Result};
-use crate::lsm::Value;
 use crate::replicated::LeaseId;
 use crate::replicated::format::{NEVER, NO_LEASE, numbered, successor, user_key, without_prefix};
 use crate::replicated::leases::store::attached_lease;
@@ -19,9 +17,11 @@ use crate::replicated::typed::catalog::NewRecords;
 use crate::replicated::typed::open::OpenMaps;
 use crate::replicated::typed::reserved::{around_maps, check_untyped, has_maps, is_map_key};
 use crate::replicated::typed::rows::Rows;
-use crate::store::Store;
-use aidb_engine::internal::Bounds;
-use aidb_store::internal::Tree;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::store::Store;
+use aidb_engine::store::tree::Tree;
 
 /// Maximum key length. The engine allows slightly more, which leaves room for prefixes.
 pub(crate) const KEY_BYTES_MAX: usize = 65_000;
@@ -204,7 +204,7 @@ impl<'a> Data<'a> {
     ///
     /// # Errors
     /// Same as [`put`](Self::put). If the lease has ended, the whole call fails with
-    /// [`NotFound`](crate::ErrorKind::NotFound).
+    /// [`NotFound`](aidb_engine::ErrorKind::NotFound).
     pub fn put_with_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<()> {
         let lifetime = Lifetime { lease: lease.checked()?, ..Lifetime::FOREVER };
         self.put_stored(self.untyped_key(key.as_ref())?, value.as_ref(), lifetime)
@@ -311,10 +311,10 @@ impl fmt::Debug for Data<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
-    use crate::lsm::{Entry, WriteBatch};
     use crate::replicated::storage::staging::StagingRules;
-    use crate::store::MemoryStore;
+    use aidb_engine::env::StdEnv;
+    use aidb_engine::lsm::{Entry, WriteBatch};
+    use aidb_engine::store::MemoryStore;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
 

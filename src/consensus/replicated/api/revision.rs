@@ -5,14 +5,14 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
-use crate::base::Error;
+use aidb_engine::base::Error;
 
 /// A position in a map's history. Revisions are the same on every node, and later ones compare greater.
 ///
 /// The default is the position before the first write. To persist a revision, convert it to a string:
 ///
 /// ```
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// # let revision = aidb::replicated::Revision::default();
 /// let text = revision.to_string();
 /// assert_eq!(revision, text.parse()?);

@@ -6,14 +6,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::base::Result;
-use crate::lsm::{Entry, Value};
 use crate::replicated::format::{USER_KEYS, split_number, successor, user_key};
 use crate::replicated::typed::format::MAP_KEYS;
 use crate::replicated::typed::reserved::{has_maps, is_map_key};
-use crate::store::{Store, Walk};
-use aidb_engine::internal::Bounds;
-use aidb_store::internal::Tree;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::lsm::{Entry, Value};
+use aidb_engine::store::tree::Tree;
+use aidb_engine::store::{Store, Walk};
 
 /// Ranges in which a command has deleted every stored key, as a map from start to end. Ranges never touch. Cheap to
 /// clone.

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::env::Disk;
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
+use aidb_engine::env::Disk;
 
 /// One node's metrics; see [`Replicated::statistics`](crate::replicated::Replicated::statistics).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +30,7 @@ pub struct Statistics {
     /// Free disk space in bytes, if the operating system reports it.
     pub free_bytes: Option<u64>,
     /// Statistics for the underlying engine, such as its size on disk.
-    pub engine: crate::lsm::Statistics,
+    pub engine: aidb_engine::lsm::Statistics,
 }
 
 impl<P: Platform> Shared<P> {

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
-use crate::base::health::{HealthState, NodeHealth};
 use crate::cluster::metadata::NodeState;
-use crate::env::StdEnv;
-use crate::log::notifier::WakerKey;
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
+use aidb_engine::base::health::{HealthState, NodeHealth};
+use aidb_engine::env::StdEnv;
+use aidb_engine::log::notifier::WakerKey;
 
 /// One node's view of the cluster; see [`Replicated::status`](crate::replicated::Replicated::status). Its `Display`
 /// output has one line per node.

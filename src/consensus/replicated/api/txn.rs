@@ -4,15 +4,14 @@ use std::ops::Not;
 
 use super::async_map::entry_of;
 use super::command_data::checked;
-use crate::base::{Error, ErrorKind, Result};
-use crate::lsm::WriteBatch;
 use crate::replicated::format::{self, Check, NO_LEASE, Operation, Predicate, user_key, without_prefix};
 use crate::replicated::typed::catalog::NewRecords;
 use crate::replicated::typed::open::Owner;
 use crate::replicated::typed::reserved::{has_map_key, is_map_key};
 use crate::replicated::typed::txn::UsedMap;
 use crate::replicated::{LeaseId, Revision};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::lsm::WriteBatch;
 
 /// A condition in a [`Txn`]. Negate it with `!condition`.
 ///
@@ -82,7 +81,7 @@ impl Not for Condition {
 /// [`Replicated::transact`](crate::replicated::Replicated::transact).
 ///
 /// ```no_run
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// use aidb::replicated::{Condition, Txn};
 ///
 /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::command_data::checked;
-use crate::base::{Error, Result};
-use crate::lsm::{Entry, Value};
 use crate::replicated::format::user_key;
 use crate::replicated::storage::expiry::{deadline_of, system_time};
 use crate::replicated::storage::versions::{read_versioned, recording_of};
 use crate::replicated::typed::open::OpenMaps;
 use crate::replicated::typed::reserved::{check_untyped, has_maps, is_map_key};
 use crate::replicated::{Revision, Scan, Versioned};
-use crate::store::Store;
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::lsm::{Entry, Value};
+use aidb_engine::store::Store;
 
 /// A snapshot of the map, read from this node's disk; see [`snapshot`](crate::replicated::Replicated::snapshot) and
 /// [`local`](crate::replicated::Replicated::local).

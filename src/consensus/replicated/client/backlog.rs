@@ -13,9 +13,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::base::{Error, ErrorKind, Result};
 use crate::runtime::tasks::Changes;
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind, Result};
 
 /// Memory overhead of a call, in addition to its request.
 const CALL_OVERHEAD_BYTES: u64 = 400;

@@ -3,7 +3,7 @@
 //! A handle has one queue for writes and one for reads, each with a `driver` that sends its calls to the leader.
 //!
 //! **Invariants:**
-//! - A failed call reports [`Unknown`](crate::ErrorKind::Unknown) unless it is certain that no *attempt* (batch sent to
+//! - A failed call reports [`Unknown`](aidb_engine::ErrorKind::Unknown) unless it is certain that no *attempt* (batch sent to
 //!   the leader) executed it. **Tripped by** `replicated_open_call_refused`.
 //! - A call's position determines its sequence number in the session, so removing one would renumber those behind it. A
 //!   call that the leader may have seen is therefore only removed from the front, even if its caller already has a
@@ -16,14 +16,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::backlog::Backlog;
-use crate::base::Error;
-use crate::env::{Mono, Mutex};
-use crate::planted;
 use crate::replicated::format::{Answer, Reply, Verdict};
 use crate::replicated::sync::clock::ClockReading;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout_at};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::Error;
+use aidb_engine::env::{Mono, Mutex};
+use aidb_engine::planted;
 
 /// Timeout for a call that waits through outages. Once its queue is closed, the default timeout applies instead.
 pub(crate) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);

@@ -17,10 +17,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::call_queue::CallQueue;
-use crate::base::release::Need;
-use crate::base::{Error, Result};
-use crate::env::NodeId;
-use crate::planted;
 use crate::replicated::format::{
     Answer, Attempt, CALLS_MAX, NO_SESSION, Reply, Request, Verdict, decode_reply, split_number,
 };
@@ -28,7 +24,10 @@ use crate::replicated::node::MapNode;
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::release::Need;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::NodeId;
+use aidb_engine::planted;
 
 /// The retry timeout is extended by [`knobs::RETRY_TIMEOUT`] for every this many bytes.
 const RETRY_TIMEOUT_BYTES: usize = 4 << 20;

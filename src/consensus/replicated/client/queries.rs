@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::{Error, Result};
-use crate::env::Mono;
 use crate::replicated::leader::command_runner::guarded;
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{timeout, unblock};
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Mono;
 
 /// Maximum number of concurrent calls to one query, and to all queries together.
 const CALLS_MAX: usize = 16;

@@ -21,11 +21,7 @@ use std::time::Duration;
 use super::command_runner::Invocation;
 use super::term::{LateWrites, Term};
 use super::term_store::TermStore;
-use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::format::{Write, writes};
-use crate::env::NodeId;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
 use crate::replicated::Revision;
 use crate::replicated::api::command_data::Lifetime;
@@ -42,8 +38,11 @@ use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
 use crate::replicated::typed::format::Envelope;
 use crate::runtime::Platform;
-use crate::store::Store;
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::NodeId;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
+use aidb_engine::store::Store;
 
 /// Maximum size of a command's reply.
 const REPLY_BYTES_MAX: usize = 8 << 20;

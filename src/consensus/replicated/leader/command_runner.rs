@@ -10,14 +10,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::term_store::TermStore;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
 use crate::replicated::api::command_data::{CommandWrites, Data};
 use crate::replicated::config::Command;
 use crate::replicated::storage::expiry::Unexpired;
 use crate::replicated::typed::open::OpenMaps;
 use crate::runtime::Platform;
-use aidb_engine::internal::{ErrorExt, message};
+use aidb_engine::base::panics::message;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
 
 /// Maximum number of stuck threads per command. Further calls to it are rejected until one returns.
 const STUCK_THREADS_MAX: usize = 3;

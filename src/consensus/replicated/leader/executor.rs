@@ -13,15 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::Leader;
-use crate::base::ErrorKind;
-use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
 use crate::membership::STALL_PAUSE;
-use crate::planted;
 use crate::raft::Confirmation;
 use crate::replicated::format::{Answer, Attempt, EXPIRY, Request, Verdict, encode_reply, numbered, split_number};
 use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
-use aidb_engine::internal::EngineExt;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
+use aidb_engine::planted;
 
 /// The session expiry interval is the session lifetime divided by this, clamped to these limits.
 const SESSION_SWEEP_DIVISOR: u32 = 4;

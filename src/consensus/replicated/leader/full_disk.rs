@@ -6,12 +6,12 @@
 //! deletes are rewritten as single-key ranges. Rewriting starts as soon as a flush fails, even if the log still has
 //! plenty of space.
 
-use crate::base::Result;
-use crate::base::key::ValueKind;
-use crate::lsm::WriteBatch;
 use crate::replicated::format::{USER_KEYS, is_reply_key, successor};
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::base::Result;
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::env::knob::CurrentEnv;
+use aidb_engine::lsm::WriteBatch;
 
 /// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
 /// restart.

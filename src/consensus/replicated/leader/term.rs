@@ -13,11 +13,7 @@ use std::time::Duration;
 use super::clock::{ClockReading, LeaderTime};
 use super::full_disk::Allowance;
 use super::term_store::TermStore;
-use crate::base::{ErrorKind, Result};
 use crate::cluster::PositionedWrites;
-use crate::env::{Mono, MutexGuard};
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::raft::LeaderTerm;
 use crate::replicated::Revision;
 use crate::replicated::format::{self, EXPIRY, LEASES, LockOwner, NEVER, REVISION_BYTES, numbered, silence_key};
@@ -28,6 +24,10 @@ use crate::replicated::storage::expiry::{self, ScheduleStart, stored_number};
 use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
+use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::env::{Mono, MutexGuard};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 
 /// Delay before rechecking keys that are due but not yet allowed to expire.
 const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(20);

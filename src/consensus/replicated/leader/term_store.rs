@@ -9,12 +9,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::{Error, Result};
 use crate::cluster::ReplicaStore;
-use crate::env::Env;
-use crate::lsm::{Value, WriteBatch};
 use crate::raft::LeaderTerm;
-use crate::store::{Position, Store, Walk};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_engine::store::{Position, Store, Walk};
 
 /// A store whose reads fail once the leader's term has ended.
 #[derive(Clone)]

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use super::keeper::HeldLease;
 use super::revocations::revoke_with_retries;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::StdEnv;
-use crate::planted;
 use crate::replicated::api::command_data::checked;
 use crate::replicated::client::call_queue::THROUGH_OUTAGES;
 use crate::replicated::format::{Granted, LeaseOrder, LockOwner, NO_LEASE, Operation, malformed};
 use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, Revision, Wait};
 use crate::runtime::Platform;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::planted;
 
 /// Minimum and maximum lease TTL.
 const TTL_MIN: Duration = Duration::from_millis(100);

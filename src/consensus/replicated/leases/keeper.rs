@@ -14,8 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::env::{Mono, Mutex, NodeId};
-use crate::planted;
 use crate::replicated::format::{Answer, Attempt, Lookup, NO_SESSION, Verdict, decode_leases, decode_reply};
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
@@ -23,6 +21,8 @@ use crate::replicated::sync::clock::ClockReading;
 use crate::replicated::sync::wakeup::Wakeup;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep_until};
+use aidb_engine::env::{Mono, Mutex, NodeId};
+use aidb_engine::planted;
 
 /// Divisor of the TTL that gives the holder's safety margin, which covers clock drift and stopping its work.
 const MARGIN_DIVISOR: u32 = 10;
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(30);
 pub(crate) struct HeldLease<P: Platform> {
     pub(crate) lease: u64,
     pub(crate) ttl: Duration,
-    /// A reading of [`Env::uptime`](crate::env::Env::uptime), which keeps running while the machine is suspended.
+    /// A reading of [`Env::uptime`](aidb_engine::env::Env::uptime), which keeps running while the machine is suspended.
     valid_until: AtomicU64,
     has_ended: AtomicBool,
     /// Signaled when the lease is renewed or ends.

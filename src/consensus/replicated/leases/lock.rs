@@ -13,14 +13,14 @@ use std::time::Duration;
 use super::handle::{LockOrder, NewLease, begin_grant};
 use super::store::queued;
 use super::waiters::PROBE_INTERVAL;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::StdEnv;
-use crate::lsm::Value;
-use crate::planted;
 use crate::replicated::api::command_data::checked;
 use crate::replicated::format::{self, NO_LEASE, queue_key, queue_prefix};
 use crate::replicated::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
 use crate::runtime::Platform;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 
 /// Delay before a waiter retries a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -248,7 +248,7 @@ pub struct Elected {
 /// leader.
 ///
 /// ```no_run
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
 /// let leadership = db.election("scheduler").campaign("10.0.0.1:80", std::time::Duration::from_secs(5)).wait()?;
 /// while leadership.is_held() {

@@ -20,15 +20,14 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::base::{Error, Result};
-use crate::env::{Disk, Mutex};
-use crate::planted;
 use crate::replicated::AsyncReplicated;
 use crate::replicated::format::{LOCK_OWNERS, LockOwner, Lookup, decode_leases, malformed};
 use crate::replicated::node::MapNode;
 use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::{Disk, Mutex};
+use aidb_engine::planted;
 
 /// The subdirectory that holds the file lock.
 const LOCK_DIR: &str = "node.lock";

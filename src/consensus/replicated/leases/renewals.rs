@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::Result;
-use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
 use crate::raft::{Confirmation, LeadPin, LeaderTerm};
 use crate::replicated::format::{Answer, Attempt, Lookup, Request, Verdict, encode_leases, encode_reply};
 use crate::replicated::leader::calls::Leader;
 use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
+use aidb_engine::base::Result;
+use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
 
 /// Retry delay after a store error or a failed probe.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
-use crate::env::Mutex;
-use crate::planted;
 use crate::replicated::client::call_queue::THROUGH_OUTAGES;
 use crate::replicated::format::Operation;
 use crate::replicated::{AsyncReplicated, Call};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
+use aidb_engine::env::Mutex;
+use aidb_engine::planted;
 
 /// Minimum interval between batches of revocations, which limits the retries against a leader whose disk is full.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);

@@ -8,22 +8,23 @@
 //! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::table::{EndedLease, LeaseTable};
-use crate::base::Result;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::replicated::format::{
     self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, LockOwner, SILENCE_KEYS, USER_KEYS,
 };
-use crate::replicated::format::{NO_LEASE, TTL_OF_ENDED};
-use crate::replicated::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
+use crate::replicated::format::{
+    NO_LEASE, TTL_OF_ENDED, attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key,
+};
 use crate::replicated::storage::expiry::{leading_number, stored_number};
-use crate::store::Store;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
+use aidb_engine::store::Store;
 
 /// Reads the record stored for each lease in a key range.
 fn records_by_lease<T>(

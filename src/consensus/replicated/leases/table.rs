@@ -15,12 +15,12 @@
 //!   `replicated_silence_forgotten`.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::env::Mono;
 use crate::replicated::format::LockOwner;
+use aidb_engine::env::Mono;
 
 /// Maximum and minimum interval between probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(250);

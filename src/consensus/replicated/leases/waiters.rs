@@ -12,16 +12,15 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::base::Result;
-use crate::env::Mutex;
-use crate::planted;
 use crate::replicated::format::Request;
 use crate::replicated::storage::expiry::leading_number;
 use crate::replicated::supervisor::Shared;
 use crate::replicated::{AsyncReplicated, HealthState};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Result, logging};
+use aidb_engine::env::Mutex;
+use aidb_engine::planted;
 
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Closing the handle waits for a probe, so its timeout is short.

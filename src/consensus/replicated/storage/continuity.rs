@@ -13,14 +13,14 @@ use std::io;
 use std::path::Path;
 
 use super::expiry::stored_number;
-use crate::base::release::Release;
-use crate::base::{Error, Result};
-use crate::env::{read_file, write_file_atomic};
-use crate::lsm::{Options, WriteBatch};
 use crate::replicated::format::{HighWaterMarks, LAST_LEASE, LEASES, NO_LEASE, RECORDING, numbered, put_revision};
 use crate::replicated::{Revision, View};
 use crate::runtime::Platform;
-use crate::store::Store;
+use aidb_engine::base::release::Release;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{read_file, write_file_atomic};
+use aidb_engine::lsm::{Options, WriteBatch};
+use aidb_engine::store::Store;
 
 /// The file in a backup that holds its [`HighWaterMarks`].
 const MARKS_FILE: &str = "REVISION";

@@ -16,20 +16,20 @@
 //!   `replicated_overdue_key_seen`.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::staging::Staging;
-use crate::base::Result;
-use crate::base::coding::get_u64;
-use crate::env::Env;
-use crate::lsm::{Value, WriteBatch};
-use crate::planted;
 use crate::replicated::format::{self, NEVER, PROVISIONAL_KEYS, SCHEDULE_KEYS, USER_KEYS};
 use crate::replicated::format::{deadline_key, deadline_record, malformed, schedule_key, scheduled, successor};
-use crate::store::{Store, Walk};
-use aidb_store::internal::FixedStore;
+use aidb_engine::base::Result;
+use aidb_engine::base::coding::get_u64;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_engine::planted;
+use aidb_engine::store::fixed::FixedStore;
+use aidb_engine::store::{Store, Walk};
 
 /// Time jumps smaller than this leave provisional deadlines (those set while the node clocks disagreed) unchanged.
 const JUMP_MS_MIN: u64 = 100;
@@ -269,8 +269,8 @@ impl Walk for UnexpiredWalk<'_> {
 mod tests {
     use super::super::staging::StagingRules;
     use super::*;
-    use crate::env::StdEnv;
-    use crate::store::MemoryStore;
+    use aidb_engine::env::StdEnv;
+    use aidb_engine::store::MemoryStore;
 
     const RULES: StagingRules = StagingRules { has_deadlines: true, ..StagingRules::PLAIN };
 

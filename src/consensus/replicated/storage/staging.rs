@@ -10,9 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::expiry::{deadline_of, put_deadline, stored_number};
 use super::versions::{is_lease_live, stored_version};
-use crate::base::{Error, Result};
 use crate::cluster::format::{Write, writes};
-use crate::lsm::WriteBatch;
 use crate::replicated::Revision;
 use crate::replicated::api::scan::Hidden;
 use crate::replicated::format::{self, KeyVersion, NEVER, NO_LEASE, SCHEDULE_KEYS};
@@ -20,7 +18,9 @@ use crate::replicated::format::{
     attachment_key, deadline_key, malformed, numbered, provisional_key, schedule_key, version_key,
 };
 use crate::replicated::typed::reserved::around_maps;
-use crate::store::Store;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::store::Store;
 
 /// Per-write overhead in a batch.
 const WRITE_OVERHEAD_BYTES: usize = 16;

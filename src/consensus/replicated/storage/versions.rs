@@ -4,13 +4,13 @@
 //! nothing and can still downgrade. A key without a version record predates that call and reports its revision.
 
 use super::expiry::stored_number;
-use crate::base::Result;
-use crate::lsm::Value;
 use crate::replicated::format::{
     self, Check, KeyVersion, NO_LEASE, Predicate, RECORDING, TTL_OF_ENDED, lease_key, malformed, version_key,
 };
 use crate::replicated::{LeaseId, Revision};
-use crate::store::Store;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::store::Store;
 
 /// A value with the revisions of its key; see
 /// [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).

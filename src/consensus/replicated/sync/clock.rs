@@ -6,10 +6,10 @@
 //! **Invariant:** a pause of the process does not postpone a deadline beyond its own end. **Tripped by**
 //! `replicated_timer_from_stale_clock`.
 
-use crate::env::Mono;
-use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
+use aidb_engine::env::Mono;
+use aidb_engine::planted;
 
 /// A reading of the monotonic clock and of the timer clock.
 pub(crate) struct ClockReading<P: Platform> {

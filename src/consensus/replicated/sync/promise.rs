@@ -5,12 +5,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use crate::base::{Error, Result};
-use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
 use crate::replicated::client::backlog::Interest;
 use crate::replicated::client::call_queue::CallQueue;
 use crate::runtime::Platform;
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv};
 
 struct Slot<T, P: Platform> {
     state: Mutex<P, SlotState<T>>,
@@ -64,7 +63,7 @@ impl<T, P: Platform> Call<T, P> {
     }
 
     /// Cancels the call unless it has completed or may have reached the leader. If this returns true, the call never
-    /// takes effect and fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it continues.
+    /// takes effect and fails with [`TimedOut`](aidb_engine::ErrorKind::TimedOut). Otherwise it continues.
     pub fn cancel(&self) -> bool {
         let Some((queue, ticket)) = &self.place else { return false };
         let Some(queue) = queue.upgrade() else { return false };

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use super::clock::ClockReading;
 use super::promise::{Call, Promise};
-use crate::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout_at};
+use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
 
 /// A future that waits for a lease, a lock or a change. Await it on any runtime, or block with [`wait`](Self::wait).
 ///

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::log::notifier::{Notifier, WakerKey};
 use crate::runtime::Platform;
+use aidb_engine::log::notifier::{Notifier, WakerKey};
 
 /// A change notifier for both threads and tasks. Conditions are polled without holding a lock.
 #[derive(Default)]

@@ -8,16 +8,16 @@ use super::format::Envelope;
 use super::open::{Definition, EncodedRow, OpenMap};
 use super::view::{MapSource, MapView, bounds_of_prefix, encode_prefix, range_bounds};
 use super::watch::MapWatch;
-use crate::base::{Error, Result};
 use crate::cluster::format::{Write, begin_entry, put_write};
-use crate::env::StdEnv;
 use crate::replicated::format::{Request, numbered};
 use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, LeaseId, Revision, Txn, Versioned, View, Wait};
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
 
 /// The `async` version of [`Map`]; see [`AsyncReplicated::map`]. Cheap to clone.
 ///
@@ -50,7 +50,7 @@ impl<P: Platform> AsyncReplicated<P> {
                 // Unless another schema was first, the map is usable, and its writes bring the record along.
                 if let Some(record) = extended
                     && let Err(error) = calls.merge_record(&name, &record).await
-                    && *error.kind() == crate::ErrorKind::InvalidArgument
+                    && *error.kind() == aidb_engine::ErrorKind::InvalidArgument
                 {
                     return Err(error);
                 }
@@ -62,7 +62,7 @@ impl<P: Platform> AsyncReplicated<P> {
             // If another node was first, this names the difference. Opening has no outcome that could be unknown.
             match (calls.find_map(&definition, &name).await?, created) {
                 ((map, _), _) if map.is_committed => Ok(map),
-                (_, Err(error)) if *error.kind() != crate::ErrorKind::Unknown => Err(error),
+                (_, Err(error)) if *error.kind() != aidb_engine::ErrorKind::Unknown => Err(error),
                 _ => Err(Error::timed_out(format_args!("no leader has created the map {name:?} in time"))),
             }
         })

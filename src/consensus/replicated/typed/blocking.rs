@@ -7,13 +7,13 @@ use super::open::Definition;
 use super::rows::Rows;
 use super::view::{MapSource, MapView, bounds_of_prefix, encode_prefix, range_bounds};
 use super::watch::MapWatch;
-use crate::base::Result;
-use crate::env::StdEnv;
-use crate::lsm::Value;
 use crate::replicated::{AsyncReplicated, LeaseId, Replicated, Revision, Txn, Versioned, View};
 use crate::runtime::Platform;
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::Result;
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
 
 /// A replicated, ordered map from `K` to `V`; see [`Replicated::map`]. It is cheap to clone, and its calls fail once the
 /// node is closed.
@@ -36,7 +36,6 @@ impl<P: Platform> MapSource for Blocking<P> {
 }
 
 /// Has no implementations. It lets the compiler explain what to use instead of an index.
-#[doc(hidden)]
 #[diagnostic::on_unimplemented(
     message = "a replicated map has no secondary indexes",
     label = "only a local `DB` can index this map",
@@ -45,7 +44,6 @@ impl<P: Platform> MapSource for Blocking<P> {
 pub trait ReplicatedIndexes {}
 
 /// Has no implementations. It lets the compiler explain what to use instead of a migration.
-#[doc(hidden)]
 #[diagnostic::on_unimplemented(
     message = "a replicated map has no migrations",
     label = "only a local `DB` can migrate this map",
@@ -60,7 +58,7 @@ impl<P: Platform> Replicated<P> {
     /// `Postcard` map follows the rules for one with a declared version.
     ///
     /// ```no_run
-    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
     /// const STOCK: aidb::MapDef<String, u32> = aidb::MapDef::new("stock");
     ///
@@ -72,10 +70,10 @@ impl<P: Platform> Replicated<P> {
     /// ```
     ///
     /// # Errors
-    /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the map has another version, and
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema. The
+    /// [`VersionMismatch`](aidb_engine::ErrorKind::VersionMismatch) if the map has another version, and
+    /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema. The
     /// cluster's first map also fails while a node runs
-    /// release 0.4.0 or earlier, has [`compatible_with`](crate::Options::compatible_with) set, or has not connected to
+    /// release 0.4.0 or earlier, has [`compatible_with`](aidb_engine::Options::compatible_with) set, or has not connected to
     /// the leader since that started. The errors from [`snapshot`](Self::snapshot) also apply.
     pub fn map<K: Key, V: 'static, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, P>> {
         let definition = Definition::of(definition);

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::format::{Envelope, MAP_KEYS, MARKER, record_key};
 use super::reserved::has_maps;
-use crate::Release;
-use crate::base::{Error, Result};
 use crate::cluster::TYPED_MAPS_KEY;
 use crate::replicated::format::{NEVER, NO_LEASE, without_prefix};
 use crate::replicated::node::MapNode;
 use crate::replicated::storage::staging::Staging;
 use crate::runtime::Platform;
-use aidb_engine::internal::ExternalRecord;
+use aidb_engine::Release;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::typed::external::ExternalRecord;
 
 /// The entry in a node's status that says that its untyped API keeps out of typed maps.
 pub(crate) const MAPS_FEATURE: &str = "typed-maps";

@@ -9,17 +9,18 @@ use std::time::SystemTime;
 
 use super::Types;
 use super::format::{Message, command_name};
-use crate::base::{Error, ErrorKind, Result};
 use crate::replicated::format::malformed;
 use crate::replicated::{AsyncReplicated, Call, Cluster, Data, Replicated, Wait};
 use crate::runtime::Platform;
-use crate::typed::{Codec, CodecError, EncodeValue, Plain};
-use aidb_engine::internal::{ErrorExt, MessageCodec, SortedMap};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::typed::message::MessageCodec;
+use aidb_engine::typed::{Codec, CodecError, EncodeValue, Plain};
 
 /// The name of a command, with its argument type `A`, its reply type `R` and their codec `C`. Usually a constant.
 ///
 /// ```no_run
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// use aidb::MapDef;
 /// use aidb::replicated::{Cluster, CommandDef, Replicated};
 ///

@@ -5,7 +5,7 @@
 //! | key | value |
 //! |---|---|
 //! | nothing | `MARKER`, which reserves the prefix |
-//! | 0, the map's name | its [record](aidb_engine::internal::ExternalRecord) |
+//! | 0, the map's name | its [record](aidb_engine::typed::external::ExternalRecord) |
 //! | 1, the length of the name (1), the name, the row's key | the row's value |
 //!
 //! A command whose name is the byte `fe`, which is not valid UTF-8, carries an [`Envelope`] as its argument: a flag (1)
@@ -17,10 +17,10 @@
 //! The first map also adds the store key `\0featuretyped-maps`. Releases up to 0.4.0, whose untyped calls would read and
 //! delete the maps, refuse a directory, entry or snapshot that has it.
 
-use crate::base::Result;
-use crate::base::coding::{Decoder, put_slice, put_u64, put_varint};
-use crate::base::hash::hash64;
 use crate::replicated::format::{Request, malformed};
+use aidb_engine::base::Result;
+use aidb_engine::base::coding::{Decoder, put_slice, put_u64, put_varint};
+use aidb_engine::base::hash::hash64;
 
 /// The half-open range of store keys that maps reserve.
 pub(crate) const MAP_KEYS: (&[u8], &[u8]) = (b"k\xffaidb-maps\0", b"k\xffaidb-maps\x01");

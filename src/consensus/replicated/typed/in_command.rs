@@ -6,18 +6,18 @@ use std::time::Duration;
 use super::open::{Definition, EncodedRow, OpenMap};
 use super::rows::Rows;
 use super::view::{MapSource, MapView, bounds_of_prefix, range_bounds};
-use crate::base::Result;
-use crate::lsm::Value;
 use crate::replicated::api::command_data::Lifetime;
 use crate::replicated::{Data, LeaseId};
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef};
 
 impl Data<'_> {
     /// Returns a typed map that this command can read and write. The first put creates the map.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has other types or another version, and the
+    /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if the map has other types or another version, and the
     /// errors of [`get`](Self::get).
     pub fn map<K: Key, V: 'static, C: Codec<V>>(
         &mut self,

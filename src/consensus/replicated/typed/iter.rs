@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::open::OpenMap;
 use super::rows::{RowScan, Rows};
-use crate::base::{Error, Result};
-use crate::typed::{Codec, EncodeKey, Key, KeyWriter};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{Codec, EncodeKey, Key, KeyWriter};
 
 /// An iterator over the `(key, value)` pairs of a replicated map, or over its keys, from either end.
 ///
 /// It shows the map as it was when the iterator was created, and does not borrow it, so a command may write while it
-/// scans. After an entry that does not [decode](crate::ErrorKind::Decode) it continues with the next one; any other
+/// scans. After an entry that does not [decode](aidb_engine::ErrorKind::Decode) it continues with the next one; any other
 /// error ends it.
 #[must_use = "iterators do nothing unless consumed"]
 pub struct MapIter<T> {

@@ -8,14 +8,14 @@ use super::format::ROW_KEYS;
 use super::open::{OpenMap, Owner};
 use super::view::{MapSource, MapView};
 use super::watch::{MapEvent, decode_event};
-use crate::base::{Error, Result};
-use crate::env::StdEnv;
 use crate::replicated::format::without_prefix;
 use crate::replicated::watch::follower::{Followed, FollowedKeys, Update};
 use crate::replicated::{AsyncReplicated, Call, Change, ChangeKind, Replicated, Revision, View, Wait, Watch};
 use crate::runtime::Platform;
-use crate::typed::{Codec, Key};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{Codec, Key};
 
 type Decode<T> = Box<dyn Fn(&OpenMap, &Change) -> Result<Update<T>> + Send + Sync>;
 
@@ -34,7 +34,7 @@ struct MirroredMaps<T> {
 /// Your own in-memory structure, such as a routing table, which this node keeps up to date with some typed maps.
 ///
 /// ```no_run
-/// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
 /// use aidb::MapDef;
 /// use aidb::replicated::{MapEvent, Replicated};
 /// use std::collections::HashMap;
@@ -178,7 +178,7 @@ impl<T: Send + Sync + 'static, P: Platform> Mirror<T, P> {
     /// Like [`read`](Self::read), but first waits until the structure has every write that was acknowledged before this
     /// call, at any node.
     ///
-    /// It also fails like [`snapshot`](Replicated::snapshot), or with [`TimedOut`](crate::ErrorKind::TimedOut) if the
+    /// It also fails like [`snapshot`](Replicated::snapshot), or with [`TimedOut`](aidb_engine::ErrorKind::TimedOut) if the
     /// mirror does not catch up within the [timeout](crate::replicated::Cluster::timeout).
     pub fn read_latest<'a, R>(&'a self, read: impl FnOnce(&T) -> R + Send + 'a) -> Wait<'a, Result<R>, P> {
         let catching_up = self.0.catch_up();

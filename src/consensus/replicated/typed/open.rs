@@ -11,13 +11,16 @@ use super::command::MessageCodecs;
 use super::format::row_prefix;
 use super::reserved::has_maps;
 use super::rows::Rows;
-use crate::base::{Error, Result};
-use crate::env::ThreadMark;
 use crate::replicated::api::command_data::KEY_BYTES_MAX;
 use crate::runtime::Platform;
-use crate::store::Store;
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapDef};
-use aidb_engine::internal::{Bounds, ExternalMap, MapSettings, SortedMap};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::ThreadMark;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::store::Store;
+use aidb_engine::typed::external::ExternalMap;
+use aidb_engine::typed::map::MapSettings;
+use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapDef};
 
 /// A node's own replica.
 pub(crate) trait LocalReplica: Send + Sync {

@@ -4,10 +4,10 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use crate::base::{Error, Result};
 use crate::replicated::client::queries::run_query;
 use crate::replicated::{AsyncReplicated, Call, Cluster, Replicated, View};
 use crate::runtime::Platform;
+use aidb_engine::base::{Error, Result};
 
 type Query<A, R> = Box<dyn Fn(&View, A) -> Result<R> + Send + Sync>;
 

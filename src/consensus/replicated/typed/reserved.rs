@@ -6,11 +6,11 @@
 //! **Invariant:** an untyped call neither reads nor changes a map. **Tripped by** `replicated_range_deletes_maps`.
 
 use super::format::{MAP_KEYS, MARKER};
-use crate::base::key::ValueKind;
-use crate::base::{Error, Result};
-use crate::lsm::WriteBatch;
 use crate::replicated::format::without_prefix;
-use crate::store::Store;
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::store::Store;
 
 /// Returns whether a user key has the prefix of typed maps.
 #[inline]

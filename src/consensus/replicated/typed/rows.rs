@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::format::record_key;
-use crate::base::Result;
-use crate::lsm::{Entry, Value};
 use crate::replicated::Scan;
 use crate::replicated::api::scan::{Overlay, split_put};
 use crate::replicated::format::{NEVER, successor, user_key};
 use crate::replicated::storage::expiry::deadline_of;
-use crate::store::Store;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::{Entry, Value};
+use aidb_engine::store::Store;
 
 /// Chunks start with one entry, so that a short scan reads little more than it needs.
 const CHUNK_GROWTH: usize = 8;

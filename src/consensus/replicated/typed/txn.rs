@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::open::{EncodedRow, OpenMap, Owner};
 use super::view::{MapView, bounds_of_prefix, range_bounds};
-use crate::base::Result;
 use crate::replicated::format::{Predicate, without_prefix};
 use crate::replicated::{Condition, Revision, Txn};
-use crate::typed::{EncodeKey, EncodeValue, KeyPrefix, KeyRange, KeyWriter, Plain};
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{EncodeKey, EncodeValue, KeyPrefix, KeyRange, KeyWriter, Plain};
 
 /// What a transaction needs to know about a map that it uses.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,12 +10,14 @@ use super::Types;
 use super::iter::MapIter;
 use super::open::{Definition, OpenMap};
 use super::rows::Rows;
-use crate::base::Result;
-use crate::lsm::Value;
 use crate::replicated::storage::expiry::system_time;
 use crate::replicated::{Revision, Versioned, View};
-use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapDef};
-use aidb_engine::internal::{Bounds, prefix_bounds};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::typed::{
+    Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapDef, encode_prefixes as prefix_bounds,
+};
 
 /// Typed access to a replicated map through `S`: the cluster, a [`View`] or a command's [`Data`](super::super::Data).
 ///
@@ -24,8 +26,8 @@ use aidb_engine::internal::{Bounds, prefix_bounds};
 ///
 /// # Errors
 /// Each call fails like the untyped one with the same name. In addition, a read fails with
-/// [`Decode`](crate::ErrorKind::Decode) if a row does not fit the types, and a write fails with
-/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the codec rejects the value. An encoded key and the map's
+/// [`Decode`](aidb_engine::ErrorKind::Decode) if a row does not fit the types, and a write fails with
+/// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if the codec rejects the value. An encoded key and the map's
 /// name can have 64,987 bytes together.
 pub struct MapView<K, V, C, S> {
     pub(crate) map: Arc<OpenMap>,
@@ -58,7 +60,7 @@ impl View {
     /// Returns a typed map as it is in this view, where it is empty if it does not exist.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has other types or another version, and the
+    /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if the map has other types or another version, and the
     /// errors of [`get`](Self::get).
     pub fn map<K: Key, V: 'static, C: Codec<V>>(
         &self,

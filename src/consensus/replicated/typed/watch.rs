@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::open::OpenMap;
-use crate::base::{Error, Result};
-use crate::env::StdEnv;
 use crate::replicated::format::without_prefix;
 use crate::replicated::sync::wait::block_on;
 use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, Watch};
 use crate::runtime::Platform;
-use crate::typed::{Codec, DeletedRange, Key};
-use aidb_engine::internal::ExternalMap;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::typed::external::ExternalMap;
+use aidb_engine::typed::{Codec, DeletedRange, Key};
 
 /// What a write has done to a typed map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(map: &OpenMap, change: &Chang
 
 /// A stream of changes to a typed map, as a blocking [`Iterator`] or a [`Stream`].
 ///
-/// It behaves like a [`Watch`], except that it yields a [`Decode`](crate::ErrorKind::Decode) error for a row that does not fit
+/// It behaves like a [`Watch`], except that it yields a [`Decode`](aidb_engine::ErrorKind::Decode) error for a row that does not fit
 /// the types, and then continues.
 #[must_use = "a watch reads nothing until it is iterated"]
 pub struct MapWatch<K, V, P: Platform = StdEnv> {
@@ -100,7 +100,7 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
     /// Blocks until the next change. Returns `None` if `time` elapses first.
     ///
     /// # Errors
-    /// Same as [`Watch::next_timeout`], or [`Decode`](crate::ErrorKind::Decode).
+    /// Same as [`Watch::next_timeout`], or [`Decode`](aidb_engine::ErrorKind::Decode).
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<MapChange<K, V>>> {
         block_on::<P, _>(Some(time), self.recv()).transpose()
     }

@@ -4,12 +4,12 @@ use std::fmt;
 
 use super::follower::{Followed, FollowedKeys, Update};
 use super::persistent_map::PersistentMap;
-use crate::base::Result;
-use crate::env::StdEnv;
-use crate::lsm::Value;
 use crate::replicated::format::successor;
 use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, View, Wait, Watch};
 use crate::runtime::Platform;
+use aidb_engine::base::Result;
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::Value;
 
 /// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -8,19 +8,19 @@
 //! last entry. **Tripped by** `replicated_dispatch_misses_range`.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::task::Waker;
 
-use crate::base::Result;
 use crate::cluster::format::{Write, writes};
-use crate::env::Env;
-use crate::lsm::Value;
-use crate::planted;
 use crate::raft::Entry;
 use crate::replicated::format::{USER_KEYS, attached, malformed, scheduled, without_prefix};
 use crate::replicated::{Change, ChangeKind, Revision};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 
 /// A write decoded from a log entry.
 pub(crate) struct LoggedWrite<'e> {
@@ -325,8 +325,8 @@ impl Dispatch {
 mod tests {
     use super::*;
     use crate::cluster::format::{begin_entry, put_write};
-    use crate::env::StdEnv;
     use crate::raft::EntryId;
+    use aidb_engine::env::StdEnv;
 
     fn entry(index: u64, writes: &[Write<'_>]) -> Entry {
         let mut data = begin_entry();

@@ -15,9 +15,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::dispatch::{Delivery, Dispatch, WatchedKeys};
-use crate::base::Error;
 use crate::cluster::bus::format::FrameKind;
-use crate::env::{Mono, Mutex};
 use crate::raft::{Entry, GroupId};
 use crate::replicated::format::EXPIRY;
 use crate::replicated::node::{GROUP, MapNode};
@@ -25,6 +23,8 @@ use crate::replicated::sync::promise::Call;
 use crate::replicated::sync::wakeup::Wakeup;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, run_blocking};
+use aidb_engine::base::Error;
+use aidb_engine::env::{Mono, Mutex};
 
 /// How long a node stays prompt after a request, and how often a node with readers repeats the request.
 const PROMPT_MODE_DURATION: Duration = Duration::from_secs(3);

@@ -14,16 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::RwLock;
-use crate::planted;
 use crate::replicated::leader::command_runner::catch;
 use crate::replicated::sync::wait::block_on;
 use crate::replicated::sync::wakeup::{Registration, Wakeup};
 use crate::replicated::{AsyncReplicated, Call, Change, Revision, View, Wait, Watch};
 use crate::runtime::tasks::run_blocking;
 use crate::runtime::{Platform, Runtime};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::RwLock;
+use aidb_engine::planted;
 
 /// The delay before a failed load is retried. It doubles while the data itself is the cause.
 const RELOAD_DELAY_MIN: Duration = Duration::from_millis(200);

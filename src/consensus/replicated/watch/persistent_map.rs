@@ -7,11 +7,11 @@
 //! child's first key. **Checked by** `snapshots_match_a_btreemap`.
 
 use crate::replicated::knobs;
-use aidb_engine::internal::CurrentEnv;
+use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::{fmt, slice};
 
-use crate::lsm::Value;
+use aidb_engine::lsm::Value;
 
 /// Neighbors merge when they fit into this many slots, which leaves room so that the next insert does not split them.
 fn merged_slots_max() -> usize {
@@ -223,7 +223,7 @@ impl ExactSizeIterator for Iter<'_> {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::hash64;
+    use aidb_engine::base::hash::hash64;
     use std::collections::BTreeMap;
 
     fn key(number: u64) -> Vec<u8> {

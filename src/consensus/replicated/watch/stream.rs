@@ -17,11 +17,6 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::dispatch::{Delivery, WatchedKeys, logged_writes};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::StdEnv;
-use crate::log::notifier::WakerKey;
-use crate::lsm::Value;
-use crate::planted;
 use crate::raft::{BASE, Entry};
 use crate::replicated::api::scan::span;
 use crate::replicated::node::MapNode;
@@ -31,7 +26,12 @@ use crate::replicated::typed::format::MAP_KEYS;
 use crate::replicated::typed::reserved::is_map_key;
 use crate::replicated::{Call, Revision};
 use crate::runtime::Platform;
-use aidb_engine::internal::Bounds;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::log::notifier::WakerKey;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::db_iter::bounds::Bounds;
+use aidb_engine::planted;
 
 /// A committed write, yielded by a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,34 +11,25 @@
 #[cfg(feature = "s3")]
 pub mod s3;
 
-#[doc(hidden)]
 pub mod cache;
-#[doc(hidden)]
 pub mod filesystem;
-#[doc(hidden)]
 pub mod format;
 mod garbage;
 mod identity;
 #[cfg(test)]
 mod identity_tests;
-#[doc(hidden)]
 pub mod image;
 #[cfg(test)]
 mod lifecycle_tests;
-#[doc(hidden)]
 pub mod location;
-#[doc(hidden)]
 pub mod object;
 #[cfg(test)]
 mod object_tests;
-#[doc(hidden)]
 pub mod reconcile;
-#[doc(hidden)]
 pub mod remote;
 mod retrying;
 #[cfg(test)]
 pub(in crate::aof) mod test_storage;
-#[doc(hidden)]
 pub mod upload;
 mod verify;
 

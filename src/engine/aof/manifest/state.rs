@@ -157,6 +157,11 @@ pub struct ManifestState {
 }
 
 impl SegmentEntry {
+    /// Returns the name of the segment's file in the log's directory.
+    pub fn file_name(&self) -> String {
+        crate::log::names::segment_name(self.number)
+    }
+
     /// Returns true if both entries describe the same segment.
     pub fn is_same_segment(&self, other: &SegmentEntry) -> bool {
         let extent = |entry: &SegmentEntry| (entry.number, entry.base_lsn, entry.end_lsn, entry.base_id, entry.next_id);

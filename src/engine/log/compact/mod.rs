@@ -6,7 +6,7 @@
 //!
 //! **Tripped by** `wal_compact_tail_rebased`. **Checked by** `damage_gets_the_same_verdict_in_both_layouts`.
 
-pub(crate) mod format;
+pub mod format;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,6 @@ use super::options::Options;
 use crate::env::{Env, memory_limit};
 
 /// Minimum memory budget, enough for up to three flush and compaction threads.
-#[doc(hidden)]
 pub const MEMORY_BYTES_MIN: usize = 4 << 20;
 /// Memory for one flush or compaction's write buffer and blocks.
 const JOB_BYTES: u64 = 320 << 10;

@@ -19,7 +19,6 @@ const SPARES_LIMIT_MIN: u64 = 4 << 30;
 
 /// A size limit for an engine's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DiskLimit(u64);
 
 impl DiskLimit {

@@ -1,4 +1,4 @@
-//! The thresholds of the storage engine that the simulator lowers; see `aidb_engine::internal::Knob`.
+//! The thresholds of the storage engine that the simulator lowers; see `crate::env::knob::Knob`.
 
 use super::disk_limit;
 use std::time::Duration;

@@ -15,6 +15,5 @@ pub(super) mod disk_limit;
 pub(super) mod events;
 pub(crate) mod knobs;
 pub mod merge;
-#[doc(hidden)]
 pub mod options;
 pub(super) mod prefix_filter;

@@ -35,7 +35,6 @@ mod flush_output;
 mod flusher;
 pub(super) mod footprint;
 mod format_marker;
-#[doc(hidden)]
 pub mod integrity;
 pub(super) mod isolation;
 mod l0_pacer;
@@ -50,7 +49,6 @@ pub(super) mod scrub;
 pub(super) mod snapshots;
 mod stall;
 pub(super) mod state;
-#[doc(hidden)]
 pub mod stats;
 pub(super) mod tree_index;
 pub(super) mod value_separation;

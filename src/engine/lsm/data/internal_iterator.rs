@@ -67,11 +67,9 @@ pub trait InternalIterator: Send {
     }
 
     /// Adds the first read of a seek to `key` to `plan`, if reads are cold. Only the engine can name its type.
-    #[doc(hidden)]
     fn plan_seek<'a>(&'a self, _key: &[u8], _plan: &mut ReadPlan<'a>) {}
 
     /// Collects the blob references of the entries that come next. Only the engine can name the argument's type.
-    #[doc(hidden)]
     fn look_ahead(&self, _lookahead: &mut Lookahead) {}
 
     /// Returns a value that can outlive the cursor. Large values share the block's memory.

@@ -10,19 +10,11 @@
 //! | `ttl` | values that expire, and their clock |
 //! | `internal_iterator` | cursors over entries |
 
-#[doc(hidden)]
 pub mod batch;
-#[doc(hidden)]
 pub mod internal_iterator;
-#[doc(hidden)]
 pub mod manifest;
-#[doc(hidden)]
 pub mod memtable;
-#[doc(hidden)]
 pub mod ranges;
-#[doc(hidden)]
 pub mod table;
-#[doc(hidden)]
 pub mod ttl;
-#[doc(hidden)]
 pub mod values;

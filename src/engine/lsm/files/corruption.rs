@@ -19,14 +19,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Recovery advice for corruption when no replica exists.
-#[doc(hidden)]
 pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
 /// Recovery advice for corrupt tables and blob files.
 pub const REMEDY_DISCARD: &str = "restore a backup, or delete the affected keys with `DB::discard_corrupt_values` \
     or the server's CORRUPTION DISCARD, or else run `aidb repair`";
 const REMEDY_RESYNC: &str = "the repair fetches a healthy copy from another server";
 /// Recovery advice for a master that has replicas.
-#[doc(hidden)]
 pub const WAY_OUT_BY_FAILOVER: &str =
     "if a replica is healthy, send FAILOVER: this server then copies its data, and nothing is lost";
 

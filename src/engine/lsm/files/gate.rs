@@ -30,7 +30,6 @@ const COMPACT_WAL_FEATURE: &str = "compact-wal";
 
 /// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Mark {
     /// The release number, without spaces.
     pub release: String,
@@ -107,7 +106,6 @@ impl Mark {
 
 /// An event that the simulator uses to check how older releases should behave.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum GateEvent {
     /// The engine opened a database that has a format marker.
     FoundMark,

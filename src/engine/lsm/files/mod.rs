@@ -8,19 +8,14 @@
 //! | `identity` | what tells a database from its copies and its earlier states |
 //! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
 
-#[doc(hidden)]
 pub mod cold;
-pub(crate) mod corruption;
-#[doc(hidden)]
+pub mod corruption;
 pub mod crypt;
 pub(super) mod device_watch;
-pub(crate) mod file_names;
+pub mod file_names;
 pub(super) mod file_writer;
-pub(crate) mod gate;
-#[doc(hidden)]
+pub mod gate;
 pub mod identity;
-#[doc(hidden)]
 pub mod open_retry;
-#[doc(hidden)]
 pub mod quarantine;
 pub(super) mod reserve;

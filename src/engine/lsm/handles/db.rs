@@ -344,23 +344,27 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns whether enough reads wait for the device that it pays to [prefetch](Self::prefetch) them.
+    #[doc(hidden)]
     #[inline]
-    pub(crate) fn reads_are_cold(&self) -> bool {
+    pub fn reads_are_cold(&self) -> bool {
         self.core().cache.gauge().is_cold()
     }
 
     /// Reports `reads` that the caller has seen wait for the device, so that reads count as cold at once.
-    pub(crate) fn note_device_reads(&self, reads: u32) {
+    #[doc(hidden)]
+    pub fn note_device_reads(&self, reads: u32) {
         self.core().cache.gauge().note_device_reads(reads as usize);
     }
 
     /// Charges for prefetching `keys` keys. Reads stop counting as cold unless enough of those go to the device.
-    pub(crate) fn charge_prefetches(&self, keys: usize) {
+    #[doc(hidden)]
+    pub fn charge_prefetches(&self, keys: usize) {
         self.core().cache.gauge().admit(keys);
     }
 
     /// Returns upper bounds on the entries in `from..to`, or `None` if more than `tables_max` tables overlap it.
-    pub(crate) fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
+    #[doc(hidden)]
+    pub fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
         let core = self.core();
         core.check_open().ok()?;
         core.tree.load(&core.env).range_totals(from, to, tables_max)
@@ -535,12 +539,14 @@ impl<E: Env> Engine<E> {
 
     /// [Poisons](Self::is_poisoned) the database if its directory or WAL has been deleted. An idle database does not
     /// notice that by itself.
-    pub(crate) fn check_files(&self) {
+    #[doc(hidden)]
+    pub fn check_files(&self) {
         self.core().check_files();
     }
 
     /// Returns the error that writes get once the database [is poisoned](Self::is_poisoned).
-    pub(crate) fn poison_error(&self) -> Option<Error> {
+    #[doc(hidden)]
+    pub fn poison_error(&self) -> Option<Error> {
         if self.is_poisoned() { self.core().state.lock().poisoned.clone() } else { None }
     }
 
@@ -605,19 +611,22 @@ impl<E: Env> Engine<E> {
 impl<E: Env> Engine<E> {
     /// Commits a non-empty batch with [`Durability::Os`]. May call `ordered` once the batch's WAL position is fixed,
     /// before it becomes visible. `ordered` must not wait for a later commit.
+    #[doc(hidden)]
     #[inline(never)]
-    pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
+    pub fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
     }
 
     /// Waits until the batches that were [ordered](Self::write_in_order) so far are visible.
-    pub(crate) fn await_ordered(&self) {
+    #[doc(hidden)]
+    pub fn await_ordered(&self) {
         self.core().pipeline.drain(self.env());
     }
 
     /// Prefetches filter blocks for upcoming gets of `keys`, so that their CPU cache misses overlap.
-    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    #[doc(hidden)]
+    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let core = self.core();
         if core.check_open().is_ok() {
             let current = core.tree.load(&core.env);

@@ -11,7 +11,6 @@ use crate::lsm::data::ttl::ReadPoint;
 /// An estimate of what the default keyspace's tables and blob files contain. It ignores unflushed writes and deletes.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct DiskUsage {
     /// What would remain after a full compaction.
     pub live_bytes: u64,
@@ -98,22 +97,26 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns true if writers should wait because compactions are behind. Only meaningful while there is a limit.
-    pub(crate) fn has_compaction_backlog(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_compaction_backlog(&self) -> bool {
         self.core().has_compaction_backlog()
     }
 
     /// Returns true if corruption has stopped the compactions of a keyspace, so that its garbage is not reclaimed.
-    pub(crate) fn is_compaction_corrupt(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_compaction_corrupt(&self) -> bool {
         self.core().state.lock().trees.values().any(|tree_state| tree_state.damage.is_some())
     }
 
     /// Returns the number of completed flushes.
-    pub(crate) fn flush_count(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn flush_count(&self) -> u64 {
         self.core().counters.flushes.get()
     }
 
     /// Estimates how much of [`DiskUsage::live_bytes`] the memtables delete or replace. Reads a sample of their keys.
-    pub(crate) fn unflushed_garbage_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn unflushed_garbage_bytes(&self) -> u64 {
         let current = self.core().tree.current();
         let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(true);
         for memtable in current.immutables.iter().map(|full| &full.memtable).chain([&current.memtable]) {
@@ -124,7 +127,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Estimates how far deleting `keys` and a half-open `range` would lower [`DiskUsage::live_bytes`].
-    pub(crate) fn bytes_freed_by(&self, keys: &[Vec<u8>], range: Option<(Vec<u8>, Vec<u8>)>) -> u64 {
+    #[doc(hidden)]
+    pub fn bytes_freed_by(&self, keys: &[Vec<u8>], range: Option<(Vec<u8>, Vec<u8>)>) -> u64 {
         let current = self.core().tree.current();
         let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(true);
         for key in keys {

@@ -20,7 +20,8 @@ use std::sync::Arc;
 const TOLERANCE_BYTES: u64 = 1 << 20;
 
 impl<E: Env> Engine<E> {
-    pub(crate) fn export_guard(&self) -> ExportGuard {
+    #[doc(hidden)]
+    pub fn export_guard(&self) -> ExportGuard {
         ExportGuard::new(Arc::<Core<E>>::downgrade(&self.0.core))
     }
 }

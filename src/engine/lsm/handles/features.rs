@@ -18,7 +18,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Sets whether the cluster may contain nodes on an older release, which disables automatic format upgrades.
-    pub(crate) fn set_has_older_peers(&self, has_older_peers: bool) {
+    #[doc(hidden)]
+    pub fn set_has_older_peers(&self, has_older_peers: bool) {
         let core = self.core();
         if core.memory.set_has_older_peers(has_older_peers) {
             core.wake_for_memory();
@@ -32,7 +33,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns a live view of the format requirements, which reflects later calls to [`require`](Self::require).
-    pub(crate) fn needs(&self) -> std::sync::Arc<crate::base::needs::Needs> {
+    #[doc(hidden)]
+    pub fn needs(&self) -> std::sync::Arc<crate::base::needs::Needs> {
         self.core().gate.used().clone()
     }
 

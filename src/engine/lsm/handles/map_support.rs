@@ -116,7 +116,8 @@ impl<E: Env> Engine<E> {
         Moment { engine: self, snapshot: self.snapshot(), _hold: hold }
     }
 
-    pub(crate) fn scratch_keyspaces(&self) -> impl Iterator<Item = String> {
+    #[doc(hidden)]
+    pub fn scratch_keyspaces(&self) -> impl Iterator<Item = String> {
         let name = |(suffix, _)| format!("{SCRATCH_PREFIX}{suffix}");
         Vec::from_iter(with_prefix(&self.core().state.lock().index.names, SCRATCH_PREFIX).map(name)).into_iter()
     }

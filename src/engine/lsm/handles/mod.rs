@@ -24,7 +24,6 @@ pub(super) mod builder;
 pub(super) mod byte_range;
 mod clear;
 pub(super) mod corrupt_values;
-#[doc(hidden)]
 pub mod db;
 pub(super) mod disk_usage;
 mod export_guard;
@@ -33,11 +32,9 @@ pub(super) mod first_last;
 pub(super) mod handle;
 pub(super) mod identity;
 mod in_memory;
-#[doc(hidden)]
 pub mod keyspace;
 pub(super) mod map_support;
 pub(super) mod multi_get;
-#[doc(hidden)]
 pub mod ops;
 pub(super) mod pause;
 pub(super) mod readable;
@@ -46,9 +43,7 @@ pub(super) mod remaining_ttl;
 pub(super) mod repair_by_copy;
 mod resources;
 pub(super) mod sizes;
-#[doc(hidden)]
 pub mod snapshot;
 mod subscribe;
-pub(crate) mod table_losses;
-#[doc(hidden)]
+pub mod table_losses;
 pub mod txn;

@@ -23,7 +23,6 @@ use std::time::Duration;
 
 /// A table that is corrupt or refers to a corrupt blob file.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct DamagedTable {
     /// The table's file number.
     pub number: u64,
@@ -72,18 +71,21 @@ impl<E: Env> Engine<E> {
     }
 
     /// Includes `log` in every scrub pass.
-    pub(crate) fn scrub_log(&self, log: crate::log::Log<E>) {
+    #[doc(hidden)]
+    pub fn scrub_log(&self, log: crate::log::Log<E>) {
         self.core().scrub.add_log(log);
     }
 
     /// Returns true if a write ran out of disk space and no flush has succeeded since.
-    pub(crate) fn lacks_space(&self) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_space(&self) -> bool {
         self.core().space.is_full()
     }
 
     /// Lets commits proceed during a write stall. The caller must apply backpressure itself whenever the engine [is
     /// overdrawn](Self::is_overdrawn) or requests a delay.
-    pub(crate) fn allow_overdraft(&self) {
+    #[doc(hidden)]
+    pub fn allow_overdraft(&self) {
         use crate::planted;
 
         planted!(self.core().env, "cluster_stall_in_round" => return);
@@ -91,13 +93,15 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns whether commits have bypassed a write stall that is still in effect.
-    pub(crate) fn is_overdrawn(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_overdrawn(&self) -> bool {
         let core = self.core();
         core.overdraft.is_overdrawn(core)
     }
 
     /// Returns how long new writes should sleep so that compaction can keep up.
-    pub(crate) fn write_delay(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn write_delay(&self) -> Duration {
         let core = self.core();
         core.overdraft.write_delay(&core.env)
     }
@@ -165,7 +169,8 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns the sequence number of the newest entry for `key` in the default keyspace, or 0 if there is none.
-    pub(crate) fn written_at(&self, key: &[u8]) -> Result<SeqNum> {
+    #[doc(hidden)]
+    pub fn written_at(&self, key: &[u8]) -> Result<SeqNum> {
         let current = self.core().tree.current();
         if let Some((tag, _)) = current.memtables().find_map(|memtable| memtable.get(key, SeqNum::MAX)) {
             return Ok(tag.seq());
@@ -179,12 +184,14 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns the largest key in any table, even if it has been deleted. Does no I/O.
-    pub(crate) fn last_stored_key(&self) -> Option<Vec<u8>> {
+    #[doc(hidden)]
+    pub fn last_stored_key(&self) -> Option<Vec<u8>> {
         self.core().tree.current().version.tables().map(|(_, table)| &table.info().largest.0).max().cloned()
     }
 
     /// Estimates the table and blob file bytes that hold the keys in `from..to`. Does no I/O.
-    pub(crate) fn stored_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+    #[doc(hidden)]
+    pub fn stored_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let current = self.core().tree.current();
         let bytes = current.version.tables().map(|(_, table)| {
             let info = table.info();

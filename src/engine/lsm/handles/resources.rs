@@ -106,12 +106,14 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns the block cache.
-    pub(crate) fn block_cache(&self) -> &crate::lsm::reads::cache::BlockCache {
+    #[doc(hidden)]
+    pub fn block_cache(&self) -> &crate::lsm::reads::cache::BlockCache {
         &self.core().cache
     }
 
     /// Returns the cache capacity left over after index partitions, in bytes.
-    pub(crate) fn spare_cache_bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn spare_cache_bytes(&self) -> usize {
         self.core().memory.spare_cache_bytes() as usize
     }
 

@@ -43,7 +43,8 @@ pub struct TableLosses<E: Env> {
 
 impl<E: Env> Engine<E> {
     /// Reads all tables of the default keyspace, and flags the corrupt ones.
-    pub(crate) fn table_losses(&self) -> Result<TableLosses<E>> {
+    #[doc(hidden)]
+    pub fn table_losses(&self) -> Result<TableLosses<E>> {
         self.table_losses_in(&self.core().tree)
     }
 

@@ -172,7 +172,7 @@ impl BlockCache {
     }
 
     /// Gives up `lent_bytes` of the capacity to another cache.
-    pub(crate) fn lend(&self, lent_bytes: u64) {
+    pub fn lend(&self, lent_bytes: u64) {
         self.update_allotment(|allotment| allotment.lent_bytes = lent_bytes);
     }
 

@@ -1,8 +1,6 @@
 //! What all reads from files share: the block `cache`, `early_reads` of several blocks at once, and the `value` that a
 //! read returns.
 
-#[doc(hidden)]
 pub mod cache;
 pub(super) mod early_reads;
-#[doc(hidden)]
 pub mod value;

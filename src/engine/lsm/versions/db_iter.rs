@@ -13,7 +13,7 @@
 //! A transaction's iterator also merges in its uncommitted writes, which have the sequence number `TXN_SEQ`, and reports
 //! the key ranges it reads to a `ReadObserver`.
 
-pub(crate) mod bounds;
+pub mod bounds;
 mod cursor;
 mod keys;
 mod narrow;
@@ -193,7 +193,8 @@ impl DbIterator {
     /// Returns the key at which `dead_max` tombstones have been seen, or `None` if `live_max` live keys or the end of
     /// the range come first. This is only an estimate, because it also counts versions that are invisible to the
     /// iterator.
-    pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
+    #[doc(hidden)]
+    pub fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
         use crate::base::key::ValueKind;
         use crate::lsm::data::internal_iterator::InternalIterator;
 

@@ -14,10 +14,9 @@
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 
 mod cached;
-#[doc(hidden)]
 pub mod db_iter;
 mod early_reads;
-pub(crate) mod estimate;
+pub mod estimate;
 pub(super) mod internal_keyspaces;
 mod lost;
 mod prefix_scan;

@@ -14,19 +14,18 @@ use super::{
     BlockedClient, Context, DatabaseSnapshot, Databases, Eviction, KeyLocks, Loading, Maintained, Plan, ReplicaCopy,
     Ticket, WatchFlag, WatchedKey, features,
 };
-use crate::base::Result;
-use crate::base::memory_pool::MemoryPool;
 use crate::command::Failure;
 use crate::command::model::eviction::MaxMemory;
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::Spec;
-use crate::env::Env;
-use crate::lsm::Engine;
-use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
 use crate::replication::{History, ReplicationId, Stream, StreamPosition, Turn};
-use aidb_engine::internal::{EngineExt, ExportGuard};
+use aidb_engine::base::Result;
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::{Engine, WriteBatch};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,14 +40,12 @@ impl<E: Env> Databases<E> {
 
     /// Tries to add another request's locks to those of `plan` before the batch begins. On success, the batch may
     /// execute that request. Its keys are not included if `plan` later has to wait.
-    #[doc(hidden)]
     pub fn try_extend(&self, held: &mut KeyLocks<'_, E>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
         held.try_extend(plan, spec, args)
     }
 
     /// Blocks until the locks of `plan` are acquired. Polls `keeps_waiting` ten times a second, and returns `None` if
     /// it is false.
-    #[doc(hidden)]
     pub fn hold_while<'d>(
         &'d self,
         plan: &mut Plan,
@@ -58,14 +55,12 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns a ticket for the locks of `plan`, and clears the plan.
-    #[doc(hidden)]
     pub fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
         self.locks.ticket(plan)
     }
 
     /// Like [`try_hold`](Self::try_hold), for a task whose ticket is ready. The task has rebuilt `plan`, so this
     /// restores the locks that earlier attempts added.
-    #[doc(hidden)]
     pub fn redeem<'d>(&'d self, ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
         self.locks.redeem(ticket, plan)
     }
@@ -87,7 +82,6 @@ impl<E: Env> Databases<E> {
 
     /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a
     /// wait.
-    #[doc(hidden)]
     pub fn awaited_keys(&self) -> [u64; 2] {
         self.common.awaited_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
@@ -105,7 +99,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns the memory overhead, which is the memory used for anything but data.
-    #[doc(hidden)]
     pub fn bytes_beside(&self) -> u64 {
         self.evictor.bytes_beside()
     }
@@ -117,7 +110,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns whether the policy evicts keys.
-    #[doc(hidden)]
     pub fn evicts(&self) -> bool {
         self.evictor.evicts()
     }
@@ -151,7 +143,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Like [`evict`](Self::evict), but never blocks. Returns `None` if all candidates are locked by other batches.
-    #[doc(hidden)]
     pub fn try_evict(
         &self,
         context: Context,
@@ -163,7 +154,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Starts tracking accesses to on-disk keys for LRU or LFU eviction. The first call fixes the sketch size.
-    #[doc(hidden)]
     pub fn enable_access_sketch(&self, bytes: usize) {
         if let Some(uses) = self.evictor.uses().on_disk() {
             uses.enable_sketch(bytes);
@@ -171,7 +161,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns the memory used by [that sketch](Self::enable_access_sketch).
-    #[doc(hidden)]
     pub fn access_sketch_bytes(&self) -> usize {
         self.evictor.uses().on_disk().map_or(0, |uses| uses.sketch_bytes())
     }
@@ -183,13 +172,11 @@ impl<E: Env> Databases<E> {
     }
 
     /// Sets the collection cache limit shared by all groups, and evicts this group's entries while it is exceeded.
-    #[doc(hidden)]
     pub fn limit_companions(&self, bytes_max: Option<usize>) {
         self.companions.limit_share(bytes_max);
     }
 
     /// Returns the total size of all groups' collection caches in bytes.
-    #[doc(hidden)]
     pub fn companion_bytes(&self) -> usize {
         self.common.companions.held_bytes()
     }
@@ -213,13 +200,11 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns false if no key or field has expired at `now_ms`. Never waits.
-    #[doc(hidden)]
     pub fn may_have_expired(&self, now_ms: u64) -> bool {
         self.due.is_due(now_ms)
     }
 
     /// Rewrites the id upper bound, which after a full resync is the only live record in the older tables.
-    #[doc(hidden)]
     pub fn rewrite_id_bound(&self) -> Result<()> {
         self.ids.rewrite_bound()
     }
@@ -229,7 +214,6 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// The data requires a release newer than the store must stay compatible with, or an I/O error occurs.
-    #[doc(hidden)]
     pub fn mark_features(&self) -> Result<()> {
         features::mark_stored(&*self.store, self.upkeep_of)
     }
@@ -272,7 +256,7 @@ impl<E: Env> Databases<E> {
 
     /// Like [`obey`](Self::obey). The directive is no [consent](Followed::has_consent) if it repeats the master and the
     /// group `is_linked` to it, which is called under the term lock.
-    pub(crate) fn obey_order(
+    pub fn obey_order(
         &self,
         term: u64,
         number: u64,
@@ -287,17 +271,17 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns what a cluster group knows about the dataset that it replicates.
-    pub(crate) fn followed(&self) -> Result<Followed> {
+    pub fn followed(&self) -> Result<Followed> {
         Followed::read(&*self.store)
     }
 
     /// Returns the number of the last directive that a cluster group has applied, or 0.
-    pub(crate) fn last_order(&self) -> Result<u64> {
+    pub fn last_order(&self) -> Result<u64> {
         last_order(&*self.store)
     }
 
     /// Uses up a cluster group's consent, and records the master's `restore` ID if it is known, unless `term` is over.
-    pub(crate) fn note_followed(&self, term: u64, cluster: Option<u64>) -> Result<()> {
+    pub fn note_followed(&self, term: u64, cluster: Option<u64>) -> Result<()> {
         self.following.note_followed(&self.locks, term, cluster)
     }
 
@@ -328,7 +312,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns how many times the databases have been reopened.
-    #[doc(hidden)]
     pub fn openings(&self) -> u64 {
         self.following.openings()
     }
@@ -358,33 +341,33 @@ impl<E: Env> Databases<E> {
     }
 
     /// Makes the stream follow the leadership of a single-group cluster. Only the first call has an effect.
-    pub(crate) fn stream_in_cluster(&self, cluster: ClusterStream) {
+    pub fn stream_in_cluster(&self, cluster: ClusterStream) {
         let _ = self.propagator.cluster.set(cluster);
     }
 
     /// Returns how often a load or the master has changed the function libraries. A change is counted before the keys
     /// that came with it can be read.
-    pub(crate) fn library_changes(&self) -> u64 {
+    pub fn library_changes(&self) -> u64 {
         self.following.library_changes()
     }
 
     /// Frees the backlog of a stream that has ended, once its replicas have left.
-    pub(crate) fn release_unused_stream(&self) {
+    pub fn release_unused_stream(&self) {
         self.stream().release_if_unused();
     }
 
     /// Drops the part of the on-disk backlog that does not use the current encryption key.
-    pub(crate) fn drop_old_backlog_keys(&self) {
+    pub fn drop_old_backlog_keys(&self) {
         self.stream().drop_old_keys();
     }
 
     /// Lets the on-disk backlog grow to `bytes_max` while a connected replica needs that much.
-    pub(crate) fn set_disk_lag_limit(&self, bytes_max: u64) {
+    pub fn set_disk_lag_limit(&self, bytes_max: u64) {
         self.stream().set_disk_lag_limit(bytes_max);
     }
 
     /// Keeps up to `bytes_max` of the backlog in memory while a replica needs that much, in case the disk cannot.
-    pub(crate) fn set_memory_lag_limit(&self, bytes_max: u64) {
+    pub fn set_memory_lag_limit(&self, bytes_max: u64) {
         self.stream().set_memory_lag_limit(bytes_max);
     }
 
@@ -423,7 +406,7 @@ impl<E: Env> Databases<E> {
 
     /// Like [`write_aside`](Self::write_aside), for a thread whose running batch may write. A new master's link waits
     /// for that batch, so this write is still accepted, like those of the batch.
-    pub(crate) fn write_aside_in_batch(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
+    pub fn write_aside_in_batch(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
         self.propagator.write_aside(self, writes, commands, true)
     }
 
@@ -537,7 +520,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns the settings for Redis module types. They can be read and changed at any time.
-    #[doc(hidden)]
     pub fn module_settings(&self) -> &ModuleSettings {
         &self.common.module_settings
     }
@@ -549,25 +531,21 @@ impl<E: Env> Databases<E> {
 
     /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by
     /// one script.
-    #[doc(hidden)]
     pub fn set_has_events(&self, has_events: bool) {
         self.common.has_no_events.store(!has_events, Ordering::Relaxed);
     }
 
     /// Sets whether to track which keys have unsynced writes. `has_writes` says whether any may exist already.
-    #[doc(hidden)]
     pub fn track_unsynced(&self, is_enabled: bool, has_writes: bool) {
         self.unsynced.enable(is_enabled, has_writes);
     }
 
     /// Returns whether any tracked write still needs a [`sync`](Self::sync).
-    #[doc(hidden)]
     pub fn has_unsynced(&self) -> bool {
         self.unsynced.has_any()
     }
 
     /// Returns whether keyspace events may have been sent for writes that still need a sync.
-    #[doc(hidden)]
     pub fn has_unsynced_events(&self) -> bool {
         !self.common.has_no_events.load(Ordering::Relaxed) && self.has_unsynced()
     }
@@ -584,31 +562,26 @@ impl<E: Env> Databases<E> {
 
     /// Sets the maximum bytes that one command may use for undo values and modified Bloom filter chunks; 0 means
     /// unlimited.
-    #[doc(hidden)]
     pub fn set_changed_bytes_max(&self, bytes_max: u64) {
         self.common.changed_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Returns whether commands are copied to an append-only file or a replication stream.
-    #[doc(hidden)]
     pub fn logs_commands(&self) -> bool {
         self.propagator.wants_commands()
     }
 
     /// Returns whether commands are written to an append-only file or an on-disk backlog.
-    #[doc(hidden)]
     pub fn logs_to_files(&self) -> bool {
         self.propagator.logs_to_files()
     }
 
     /// Returns the pool for transient memory, which all groups of a server share.
-    #[doc(hidden)]
     pub fn memory_pool(&self) -> &Arc<MemoryPool> {
         &self.common.memory_pool
     }
 
     /// Sets the function that measures free disk space or memory. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn measure_free_bytes(&self, measure: impl Fn() -> u64 + Send + Sync + 'static) {
         let _ = self.common.free_bytes.set(Box::new(measure));
     }
@@ -632,14 +605,12 @@ impl<E: Env> Databases<E> {
 
     /// Refuses commands that may add data while `is_nearly_full` is set, in all groups. Only the first call has an
     /// effect.
-    #[doc(hidden)]
     pub fn refuse_growth_while(&self, is_nearly_full: Arc<AtomicBool>) {
         let _ = self.common.is_disk_nearly_full.set(is_nearly_full);
     }
 
     /// Protects the compaction reserve of `engine` in all groups: commands that may add data are rejected once the disk
     /// is nearly full, and exports fail before it gets that far. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn protect_reserve_of(&self, engine: &Engine<E>) {
         self.refuse_growth_while(engine.nearly_full_flag());
         self.common.export_guard.get_or_init(|| engine.export_guard());
@@ -647,7 +618,6 @@ impl<E: Env> Databases<E> {
 
     /// Extends [that protection](Self::protect_reserve_of) to exports of a snapshot that was taken directly from a
     /// store.
-    #[doc(hidden)]
     pub fn guard_export(&self, snapshot: &mut DatabaseSnapshot) {
         snapshot.export_guard = self.export_guard();
     }
@@ -658,36 +628,31 @@ impl<E: Env> Databases<E> {
 
     /// Sets whether enough other nodes have disk space to continue without this one. If so, this node rejects nothing,
     /// and steps down as leader when its disk fills up.
-    #[doc(hidden)]
     pub fn set_peers_have_space(&self, have_space: bool) {
         self.common.peers_have_space.store(have_space, Ordering::Relaxed);
     }
 
     /// Returns whether commands that may add data are refused for a nearly full disk.
-    #[doc(hidden)]
     pub fn lacks_space(&self) -> bool {
         self.common.space_shortage().is_some()
     }
 
     /// Sets whether a refusal because of `maxdisk` names corruption as its cause.
-    pub(crate) fn set_eviction_corrupt(&self, is_corrupt: bool) {
+    pub fn set_eviction_corrupt(&self, is_corrupt: bool) {
         self.common.is_eviction_corrupt.store(is_corrupt, Ordering::Relaxed);
     }
 
     /// Sets whether commands that may add data are refused because of `maxdisk`. Returns the previous state.
-    #[doc(hidden)]
     pub fn set_exceeds_maxdisk(&self, exceeds: bool) -> bool {
         self.common.exceeds_maxdisk.swap(exceeds, Ordering::Relaxed)
     }
 
     /// Returns whether commands that may add data are refused because of `maxdisk`.
-    #[doc(hidden)]
     pub fn exceeds_maxdisk(&self) -> bool {
         self.common.exceeds_maxdisk.load(Ordering::Relaxed)
     }
 
     /// Returns the error that a write command would currently get.
-    #[doc(hidden)]
     pub fn write_refusal(&self) -> Option<Failure> {
         self.refusal().failure()
     }
@@ -695,13 +660,11 @@ impl<E: Env> Databases<E> {
     // --- the observer of the simulator -------------------------------------------------------------------------------
 
     /// Sets the observer. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_observer(&self, observer: Observer<E>) {
         self.observer.get_or_init(|| observer);
     }
 
     /// Waits until no batch is running, then exposes the contents to the observer.
-    #[doc(hidden)]
     pub fn show(&self, occasion: Occasion) {
         observed::show(self, occasion);
     }

@@ -16,14 +16,14 @@
 use super::format::{feature_key, feature_keys, feature_name};
 use super::upkeep::UpkeepOf;
 use super::{Common, Ctx};
-use crate::base::release::{Need, Release};
-use crate::base::{Error, ErrorKind, Result};
 use crate::command::model::format::Kind;
 use crate::command::model::refusals;
 use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
-use crate::planted;
-use aidb_engine::internal::{ErrorExt, release_of_protocol, unless_full, writes_markers};
+use aidb_engine::base::release::{Need, Release};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::lsm::gate::{unless_full, writes_markers};
+use aidb_engine::planted;
 use std::sync::atomic::Ordering;
 
 /// A storage format feature.
@@ -68,7 +68,7 @@ impl Feature {
 
     /// Defines a format that nodes can read from version `protocol` onward.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {
-        Feature { name, release: release_of_protocol(protocol) }
+        Feature { name, release: Release::of_protocol(protocol) }
     }
 
     /// Returns whether a command may choose this format over an older one.
@@ -151,7 +151,6 @@ impl Feature {
 
 /// Rejects a command variant introduced in `release` if `compatible-with` names an earlier release, because the command
 /// is logged and replicated verbatim.
-#[cfg(feature = "json")]
 pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
     match ctx.shared.readers().compatible_with {
         Some(limit) if limit < release && !ctx.source().is_replayed() => {
@@ -164,13 +163,11 @@ pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: 
 impl Common {
     /// Sets the protocol version that every cluster node supports. Newer features are not written. 0 means unknown, and
     /// allows none.
-    #[doc(hidden)]
     pub fn set_cluster_version(&self, version: u32) {
         self.cluster_version.store(version, Ordering::Relaxed);
     }
 
     /// Disables features that `release` does not support. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn stay_compatible_with(&self, release: Release) {
         self.compatible_with.get_or_init(|| release);
     }

@@ -23,12 +23,12 @@
 //! databases deletes the data of all epochs that no database has, and writes version 2.
 
 use super::names::BuildPoint;
-use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::{POSITION_END, Zone};
-use aidb_store::key_layout::{FEATURE_PREFIX, FUNCTION_PREFIX};
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::store::key_layout::{FEATURE_PREFIX, FUNCTION_PREFIX};
 
-pub(crate) use aidb_store::key_layout::feature_keys;
-pub use aidb_store::key_layout::{RECEIPT_KEYS, function_keys};
+pub(crate) use aidb_engine::store::key_layout::feature_keys;
+pub use aidb_engine::store::key_layout::{RECEIPT_KEYS, function_keys};
 
 const _: () = assert!(Zone::System as u8 == 0, "each key here begins with that zone");
 

@@ -64,8 +64,8 @@ mod facade;
 pub(super) mod features;
 pub mod format;
 mod locks;
-pub(crate) mod names;
-pub(crate) mod replication;
+pub mod names;
+pub mod replication;
 mod upkeep;
 
 pub(crate) use self::replication::follow::AwaitMemory;
@@ -84,11 +84,9 @@ pub use batch::elements::Merged;
 pub(in crate::command) use batch::in_place::ElementIndex;
 pub use batch::keys::VisitKey;
 pub(in crate::command) use batch::large_reply::ElementCursor;
-#[doc(hidden)]
 pub use batch::observed::{AttachmentEvent, Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use batch::overlay::UndoPoint;
 pub(in crate::command) use batch::payload::RecordPayload;
-#[doc(hidden)]
 pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
 pub(in crate::command) use batch::reserve::Use;
@@ -104,16 +102,13 @@ pub(in crate::command) use locks::waiters::WaitingLine;
 pub use locks::watchers::{WatchFlag, WatchedKey};
 pub(in crate::command) use names::lookup::NameQuery;
 pub(in crate::command) use upkeep::collection_cache::Companion;
-#[doc(hidden)]
 pub use upkeep::counts::stored_sizes;
-#[doc(hidden)]
 pub use upkeep::disk_eviction::{DiskEviction, EvictionHand};
 pub use upkeep::lost_keys::LostKey;
 pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
-#[doc(hidden)]
 pub use upkeep::recount::recount;
-pub(crate) use upkeep::recount::{discard_name_index, recount_copy};
+pub use upkeep::recount::{discard_name_index, recount_copy};
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 
 use self::batch::changed_records::Delta;
@@ -127,7 +122,7 @@ use self::locks::releases::Releases;
 use self::locks::unsynced::UnsyncedKeys;
 use self::locks::watchers::KeyWatchers;
 use self::names::{NameIndex, NameIndexState};
-pub(crate) use self::replication::cluster_stream::stored_offset;
+pub use self::replication::cluster_stream::stored_offset;
 use self::replication::following::Following;
 use self::replication::propagator::Propagator;
 use self::upkeep::UpkeepOf;
@@ -137,9 +132,6 @@ use self::upkeep::ids::Ids;
 use self::upkeep::leftovers::{Leftovers, has_copy_markers};
 use self::upkeep::maxmemory::Evictor;
 use self::upkeep::next_expiry::NextExpiry;
-use crate::base::memory_pool::MemoryPool;
-use crate::base::release::Release;
-use crate::base::{ErrorKind, Result};
 use crate::command::Failure;
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
@@ -147,14 +139,31 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::tags::CACHES_RESULT;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
-use crate::env::{Env, Mutex, RwLock};
-use crate::lsm::WriteBatch;
 use crate::replication::position;
-use aidb_engine::internal::{ExportGuard, is_discardable};
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::base::release::Release;
+use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::env::{Env, Mutex, RwLock};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::lsm::corruption::is_discardable;
 use std::any::Any;
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+
+/// A Raft term, together with the cluster's ID because a restored cluster counts its terms from the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClusterTerm {
+    pub cluster: u64,
+    pub term: u64,
+}
+
+/// Returns whether a standalone server's engine contains keys or functions. An unreadable engine is assumed to.
+pub fn has_server_data<E: Env>(engine: &aidb_engine::ReadOnly<E>) -> bool {
+    let (first, end) = format::function_keys();
+    engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
+}
 
 /// A command's inputs other than the data and its arguments. They are identical wherever the command is applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -374,7 +383,6 @@ impl Plan {
 
     /// Removes all requests, and lets subsequent ones take shared locks on keys that they only read. A read can then
     /// also return [`Executed::Unlocked`], for example when it finds an expired key.
-    #[doc(hidden)]
     #[inline]
     pub fn clear_for_shared_reads(&mut self) {
         self.clear();
@@ -419,7 +427,6 @@ impl Plan {
     }
 
     /// Adds the exclusive lock of a key.
-    #[doc(hidden)]
     pub fn add_key(&mut self, key: &[u8]) {
         let hash = self.work.locks.planned.add(key);
         self.locks.written.push(hash);
@@ -597,7 +604,6 @@ impl<E: Env> Databases<E> {
     }
 
     /// Passes an event to the observer, if there is one.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn observe<'a>(&self, event: impl FnOnce() -> Observed<'a>) {
         if let Some(observer) = self.observer() {

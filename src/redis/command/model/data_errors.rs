@@ -9,7 +9,7 @@
 //! `a_request_that_can_succeed_fails_only_with_data_errors`.
 
 use super::failure::Failure;
-use crate::base::template::Template;
+use aidb_engine::base::template::Template;
 
 /// Redis error codes that always describe the data, whatever text follows.
 const CODES: [&str; 5] = ["WRONGTYPE", "BUSYKEY", "BUSYGROUP", "NOGROUP", "INVALIDOBJ"];

@@ -164,7 +164,7 @@ impl Uses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::scatter;
+    use aidb_engine::base::hash::scatter;
 
     #[test]
     fn touches_record_the_last_access_in_seconds() {

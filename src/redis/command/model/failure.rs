@@ -2,9 +2,8 @@
 
 use super::data_errors;
 use super::refusals::{RAISED_BY_SCRIPT, STORE_FAILED, STORE_REPAIRS};
-use crate::base::{Error, ErrorKind};
 use crate::resp::Encoder;
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, ErrorKind};
 use std::borrow::Cow;
 use std::error::Error as _;
 use std::fmt;
@@ -64,7 +63,6 @@ impl Failure {
     /// The command needs memory, and the limit is reached.
     pub const OUT_OF_MEMORY: Failure = Failure::Text("OOM command not allowed when used memory > 'maxmemory'.");
     /// The command may add data, and the disk is nearly full.
-    #[doc(hidden)]
     pub const LACKS_SPACE: Failure = Failure::Text(
         "MISCONF Errors writing to storage: No space left on the disk beyond the reserve for compactions. Delete keys or enlarge the \
          disk; writes then resume automatically",
@@ -103,7 +101,7 @@ impl Failure {
     }
 
     /// Returns why the command has to run again, or `None` if this failure is its reply.
-    pub(crate) fn stopped(&self) -> Option<Stopped> {
+    pub fn stopped(&self) -> Option<Stopped> {
         match self {
             Failure::Unlocked => Some(Stopped::Locks),
             Failure::Store(error) => error.source()?.downcast_ref().copied(),

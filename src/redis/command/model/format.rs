@@ -38,11 +38,11 @@
 //! `01 01 | expiry | 37`.
 
 use super::slot::slot;
-use crate::base::coding::{Decoder, put_u64};
-use crate::base::hash::hash64;
-use crate::base::limits;
+use aidb_engine::base::coding::{Decoder, put_u64};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::limits;
 
-pub use aidb_store::key_layout::Zone;
+pub use aidb_engine::store::key_layout::Zone;
 
 /// The longest user key in bytes. Its store key adds up to 64 bytes.
 pub const USER_KEY_BYTES_MAX: usize = limits::KEY_BYTES_MAX - 64;
@@ -69,7 +69,6 @@ pub enum Kind {
     Zset = 4,
     Hash = 5,
     Stream = 6,
-    #[cfg(feature = "json")]
     Json = 7,
     Bloom = 8,
 }
@@ -77,19 +76,9 @@ pub enum Kind {
 impl Kind {
     /// Decodes the stored number.
     pub fn from_u8(number: u8) -> Option<Kind> {
-        [
-            Kind::String,
-            Kind::List,
-            Kind::Set,
-            Kind::Zset,
-            Kind::Hash,
-            Kind::Stream,
-            #[cfg(feature = "json")]
-            Kind::Json,
-            Kind::Bloom,
-        ]
-        .into_iter()
-        .find(|kind| *kind as u8 == number)
+        [Kind::String, Kind::List, Kind::Set, Kind::Zset, Kind::Hash, Kind::Stream, Kind::Json, Kind::Bloom]
+            .into_iter()
+            .find(|kind| *kind as u8 == number)
     }
 
     /// Returns the name that `TYPE` reports.
@@ -101,7 +90,6 @@ impl Kind {
             Kind::Zset => "zset",
             Kind::Hash => "hash",
             Kind::Stream => "stream",
-            #[cfg(feature = "json")]
             Kind::Json => "ReJSON-RL",
             Kind::Bloom => "MBbloom--",
         }

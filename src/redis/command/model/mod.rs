@@ -4,7 +4,7 @@ pub(super) mod arguments;
 pub(super) mod data_errors;
 pub mod eviction;
 pub(super) mod expiry;
-pub(crate) mod failure;
+pub mod failure;
 pub mod format;
 pub mod glob;
 pub mod limits;
@@ -13,6 +13,5 @@ pub mod module_settings;
 pub mod number;
 pub(super) mod propagation;
 pub mod refusals;
-#[doc(hidden)]
 pub mod request_memory;
 pub mod slot;

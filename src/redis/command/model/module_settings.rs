@@ -11,7 +11,7 @@
 //! appear in neither the stream nor the log. Such filters get the local defaults, and are counted.
 
 use crate::persistence::rdb::module::ModuleId;
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::Ordering::Relaxed;

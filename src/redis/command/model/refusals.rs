@@ -1,7 +1,7 @@
 //! Error replies that depend on server state or client permissions, but cannot be recognized as such by their error
 //! code.
 
-use crate::base::template::Template;
+use aidb_engine::base::template::Template;
 
 /// A storage failure. Takes the store's error.
 pub const STORE_FAILED: Template = Template("ERR storage: {}");

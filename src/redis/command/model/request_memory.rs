@@ -4,8 +4,7 @@
 //! request. The command layer raises that estimate as it learns more. If the pool denies it, the command is rolled
 //! back, so that the session can wait without holding locks.
 
-use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
-use aidb_engine::internal::{ProcessMemoryExt, ReservationExt};
+use aidb_engine::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -19,7 +18,7 @@ const CHECK_INTERVAL_BYTES: usize = 512 << 10;
 
 /// Returns whether memory that cannot wait has to be refused, because the pool is overdrawn and the process could not
 /// take `upcoming_bytes` more.
-pub(crate) fn is_exhausted(pool: &MemoryPool, upcoming_bytes: usize) -> bool {
+pub fn is_exhausted(pool: &MemoryPool, upcoming_bytes: usize) -> bool {
     pool.used() > pool.hard_limit()
         && match pool.process() {
             Some(process) => {

@@ -4,9 +4,9 @@
 //! mapping never changes.
 //! Source: the Redis Cluster specification, "Key distribution model" and "Hash tags"; CRC-16/XMODEM.
 
-pub use aidb_store::key_layout::{SLOTS, slots_of};
+pub use aidb_engine::store::key_layout::{SLOTS, slots_of};
 
-use crate::base::coding::get_u64;
+use aidb_engine::base::coding::get_u64;
 
 /// Table `n` holds the CRC of each byte followed by `n` zeros, which makes the lookups for eight bytes independent.
 static TABLES: [[u16; 256]; 8] = tables();

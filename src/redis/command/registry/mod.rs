@@ -30,7 +30,7 @@ mod help;
 pub mod keys;
 pub mod row;
 pub mod syntax;
-pub(crate) mod tags;
+pub mod tags;
 
 pub use flags::*;
 pub use help::{help, help_lines};

@@ -66,7 +66,7 @@ pub const fn tagged<F: Copy>(tags: Tags, mut command: Command<F>) -> Command<F> 
 impl Spec {
     /// Returns whether the command has any of the bits in `tag`.
     #[inline]
-    pub(crate) fn has_tag(&self, tag: Tags) -> bool {
+    pub fn has_tag(&self, tag: Tags) -> bool {
         self.tags & tag != 0
     }
 }

@@ -8,9 +8,9 @@
 //! The file is replaced atomically. It holds no user keys, so it needs no encryption.
 
 use super::losses::{Loss, Prefix};
-use crate::base::coding::{Decoder, put_u64};
-use crate::base::hash::hash64;
-use crate::base::key::SeqNum;
+use aidb_engine::base::coding::{Decoder, put_u64};
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::key::SeqNum;
 
 /// Returns the contents of the file.
 pub fn encode(losses: &[Loss]) -> Vec<u8> {

@@ -3,12 +3,12 @@
 
 use super::losses::Losses;
 use super::{Finding, OnFinding};
-use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout};
 use crate::command::db::orphaned_epochs;
 use crate::command::model::format::{Zone, epoch_range, key_hash, parse_record_key, position};
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 use std::ops::Range;
 
 /// The store keys of all records.

@@ -1,10 +1,10 @@
 //! [`Losses`]: the ranges of store keys and sequence numbers in which an engine repair has dropped entries.
 
-use crate::base::key::SeqNum;
 use crate::command::db::format::{LAYOUT_KEY, NAME_KEYS};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, RECORD_PREFIX_BYTES, Zone};
-use crate::lsm::{Lost, RepairReport};
-use aidb_engine::internal::{SharedSort, lost_seqs};
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::lsm::{Lost, RepairReport};
 
 /// The start of a store key, padded with zeros. It identifies a record or a collection without any user data.
 pub(super) type Prefix = [u8; ELEMENT_PREFIX_BYTES];
@@ -43,7 +43,7 @@ impl Loss {
     pub(super) fn of(lost: &Lost) -> Loss {
         let first = lost.keys.0.as_deref().map_or(Loss::UNKNOWN.first, prefix_of);
         let last = lost.keys.1.as_deref().map_or(Loss::UNKNOWN.last, prefix_of);
-        let (oldest, newest) = lost_seqs(lost).unwrap_or_default();
+        let (oldest, newest) = lost.seqs.unwrap_or_default();
         Loss { first, last, oldest, newest }
     }
 

@@ -2,11 +2,11 @@
 
 use super::verdict::{Record, Survey, visit_records};
 use super::{Finding, OnFinding};
-use crate::base::Result;
 use crate::command::db::format::{IDS_KEY, Layout, copy_key, copy_keys, decode_bound, encode_bound};
 use crate::command::model::format::{self as records, Header, Zone};
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 
 const BATCH_BYTES: usize = 1 << 20;
 /// The bits of a collection id that hold its number.

@@ -9,14 +9,14 @@
 
 use super::losses::Losses;
 use super::{Finding, OnFinding};
-use crate::base::Result;
-use crate::base::key::SeqNum;
 use crate::command::db::format::Layout;
 use crate::command::db::{StoredValue, damaged};
 use crate::command::model::format::{Header, Kind, Zone, element_range, epoch_range, parse_record_key};
 use crate::command::store::Store;
 use crate::command::types::upkeep_of;
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::Result;
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::base::sort::SharedSort;
 
 /// The repaired data, and what is known about its losses.
 pub(super) struct Evidence<'e> {

@@ -73,7 +73,6 @@ fn a_script_counts_the_calls_that_it_does_not_roll_back() {
 }
 
 #[test]
-#[cfg(feature = "json")]
 fn each_written_document_counts() {
     assert_eq!(counted(&memory(), Protocol::Resp2, "JSON.MSET a $ 1 b $ 2 c $ 3"), 3);
 }

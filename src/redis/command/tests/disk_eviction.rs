@@ -3,8 +3,8 @@
 use super::*;
 use crate::command::db::{DiskEviction, EvictionHand};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
-use crate::env::{Disk, Env, read_file, write_file_atomic};
-use crate::lsm::Compression;
+use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
+use aidb_engine::lsm::Compression;
 
 const KEYS: usize = 60;
 
@@ -21,7 +21,7 @@ fn each_policy_evicts_its_coldest_keys_from_disk() {
         "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-lfu volatile-random volatile-ttl".split(' ')
     {
         let options = Options { compression: Compression::None, ..Options::default() };
-        let engine = Engine::open_in(StdEnv, crate::env::new_dir_in_memory(), options).unwrap();
+        let engine = Engine::open_in(StdEnv, aidb_engine::env::new_dir_in_memory(), options).unwrap();
         let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
         let policy = Policy::find(name).unwrap();
         let settings = MaxMemory { policy, samples: 2, ..MaxMemory::default() };

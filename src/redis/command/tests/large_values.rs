@@ -1,8 +1,7 @@
 //! Tests command memory use and cost in the presence of large values and many tombstones.
 
 use super::*;
-use crate::base::release::Release;
-use aidb_engine::internal::EngineExt;
+use aidb_engine::base::release::Release;
 
 const FIELDS: usize = 300;
 
@@ -192,7 +191,7 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 fn undo_data_counts_toward_the_memory_limit() {
     // Without patches, each small write changes its chunk.
     let options = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
-    let client = &mut Client::new(Arc::new(EngineStore::new(crate::DB::open_in_memory(options).unwrap())));
+    let client = &mut Client::new(Arc::new(EngineStore::new(aidb_engine::DB::open_in_memory(options).unwrap())));
     client.databases.set_changed_bytes_max(100_000);
     // The second command overwrites 50 uncommitted chunks, so their old values must be kept for undo.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));

@@ -178,7 +178,7 @@ fn nondeterministic_commands_are_logged_as_their_effects() {
     client.run(&["HGET", "h", "b"]);
     client.run(&["APPEND", "t", "2"]);
     drop(client);
-    let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
+    let log = load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
     let expected = "SELECT 0;SADD s a;SREM s a;SET k 1 PXAT 15000;PEXPIREAT k 5007;DEL k;SET f 1;SET f 1.5 KEEPTTL;RPUSH l x;\
                     LPOP l;HSET h a 1 b 2;HPEXPIREAT h 5001 FIELDS 1 a;SET t 1 PXAT 5005;HDEL h a;\
                     MULTI;DEL t;APPEND t 2;EXEC";
@@ -199,7 +199,8 @@ fn copying_or_renaming_an_expired_key_is_not_logged() {
         client.run_all("GET draft");
         drop(client);
 
-        let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
+        let log =
+            load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
         let log: Vec<_> = log.iter().map(|command| command.join(" ")).collect();
         assert_eq!(log, ["SELECT 0", "SET draft new PXAT 5001", "DEL draft"], "{request}");
     }

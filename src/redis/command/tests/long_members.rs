@@ -1,8 +1,8 @@
 //! Tests sorted sets whose members share a prefix that is longer than their store keys.
 
 use super::*;
-use crate::base::hash::scatter;
 use crate::command::testing::Counted;
+use aidb_engine::base::hash::scatter;
 
 const REQUESTS: &[&str] = &[
     "ZADD z $ @ $ @ $ @",

@@ -1,12 +1,12 @@
 //! Tests the name index against a store without one, and counts the reads that it saves.
 
 use super::{Client, Reply, engine, memory, numbered};
-use crate::base::hash::scatter;
 use crate::command::db::names::NameIndexState;
 use crate::command::db::recount;
 use crate::command::model::format::{Header, Kind};
 use crate::command::testing::{Cost, TestStore, split};
 use crate::replication::ReplicationId;
+use aidb_engine::base::hash::scatter;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 

@@ -13,7 +13,7 @@ fn logged_as(setup: &str, request: &[&[u8]]) -> String {
     client.run_all(&format!("{setup};SET mark 1"));
     client.batch(&[request.to_vec()]);
     drop(client);
-    let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    let log = load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let log = log.iter().map(|command| command.join(" ")).skip_while(|command| command != "SET mark 1").skip(1);
     log.filter(|command| command != "MULTI" && command != "EXEC").collect::<Vec<_>>().join(";")
 }
@@ -124,7 +124,7 @@ fn features_are_recorded_and_unknown_ones_rejected() {
 
     client.check();
     Client::new(store.clone());
-    let mut writes = crate::WriteBatch::new();
+    let mut writes = aidb_engine::WriteBatch::new();
     writes.put(b"\0featurematrices", "");
     store.write(&mut writes).unwrap();
     let opened = Databases::<StdEnv>::open(store.clone(), 1).map(drop);

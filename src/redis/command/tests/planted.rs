@@ -25,7 +25,7 @@ fn assert_detects(bug: &'static str, scenario: impl Fn(&mut Client, &TestStore) 
 #[cfg(debug_assertions)]
 fn assert_detects_in_memory(bug: &'static str, scenario: impl Fn(&mut Client) -> bool) {
     for planted in [bug, ""] {
-        crate::env::plant(planted);
+        aidb_engine::env::plant(planted);
         let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv).in_place()));
         let passed = scenario(&mut client);
         let violations = client.databases.check().expect("the in-memory store does not fail");

@@ -1,10 +1,10 @@
 //! Tests that edits to small on-disk collections write little data and give the same replies as packed collections.
 
 use super::*;
-use crate::base::hash::scatter;
 use crate::command::db::Common;
 use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
+use aidb_engine::base::hash::scatter;
 
 /// Each case has the command that creates a collection, the argument template for member number `#`, and a member count
 /// at which the collection takes kilobytes but is still packed.

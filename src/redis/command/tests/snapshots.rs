@@ -3,8 +3,8 @@
 use super::{Client, numbered};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::store::{EngineStore, Store};
-use crate::env::StdEnv;
-use crate::lsm::{Engine, Options};
+use aidb_engine::env::StdEnv;
+use aidb_engine::lsm::{Engine, Options};
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -245,7 +245,7 @@ fn heavy_commands_insert_few_entries_per_write() {
 
 #[test]
 fn a_long_string_is_dumped_and_restored_in_pieces() {
-    let noise: String = (0..5000).map(|number| format!("{:016x}", crate::base::hash::scatter(number))).collect();
+    let noise: String = (0..5000).map(|number| format!("{:016x}", aidb_engine::base::hash::scatter(number))).collect();
     for (offset, payload_bytes_max) in [(0, 81_000), (200_000, 90_000)] {
         let (mut client, store) = stepwise();
         client.reply(&format!("SETRANGE s {offset} {noise}"));
@@ -343,7 +343,6 @@ fn a_sort_on_a_full_disk_waits_for_memory_instead_of_spilling() {
 }
 
 #[test]
-#[cfg(feature = "json")]
 fn json_replies_are_reserved_before_they_are_built() {
     let (mut client, _) = stepwise();
     client.reply(&format!("JSON.SET j $ [[{}1]]", format!("\"{}\",", "v".repeat(1000)).repeat(100)));
@@ -390,7 +389,6 @@ fn a_removal_that_is_too_large_to_replicate_forces_a_full_resync() {
 }
 
 #[test]
-#[cfg(feature = "json")]
 fn a_long_document_is_restored_in_steps() {
     let (mut client, store) = stepwise();
     let members: String = (0..100).map(|at| format!("\"{at}\":[\"{}\"],", "v".repeat(2000 + at))).collect();

@@ -1,11 +1,11 @@
 //! Tests patched strings and long ones: their contents, the bytes that edits write, and the format gate.
 
 use super::*;
-use crate::base::hash::scatter;
 use crate::command::db::Common;
 use crate::command::db::format::feature_key;
 use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
+use aidb_engine::base::hash::scatter;
 
 fn bulk(bytes: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
@@ -102,7 +102,7 @@ fn small_edits_write_patches_unless_an_older_node_exists() {
 #[test]
 fn only_chunks_written_in_bulk_go_to_blob_files() {
     let options = Options { separated_value_bytes_min: Some(20_000), ..Options::default() };
-    let engine = crate::DB::open_in_memory(options).unwrap();
+    let engine = aidb_engine::DB::open_in_memory(options).unwrap();
     engine.separate_chunks(crate::command::types::string::format::CHUNK_BYTES);
     let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
     let mut blob_bytes_added = |request: &[&[u8]]| {

@@ -3,8 +3,8 @@
 use crate::command::Plan;
 use crate::command::db::{Executed, Request};
 use crate::command::testing::{Counted, called, execute, split};
-use crate::env::{Mutex, StdEnv};
 use crate::resp::{Encoder, Protocol};
+use aidb_engine::env::{Mutex, StdEnv};
 use std::sync::Arc;
 
 /// The ids of the served clients, in the order they were served.

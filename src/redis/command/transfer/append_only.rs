@@ -4,12 +4,12 @@
 //! The server and the simulator never run two of these at once. Clients may keep writing, except during a load.
 
 use super::dump;
-use crate::base::Result;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::{Databases, Replayer};
-use crate::env::Env;
 use crate::persistence::append_only::load::{LogEnd, TailPolicy};
 use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub fn load<E: Env>(
 }
 
 /// Like [`load`], but `policy` decides what may be discarded, and `check` may reject the rest before any file changes.
-pub(crate) fn load_with<E: Env>(
+pub fn load_with<E: Env>(
     env: &E,
     databases: &Databases<E>,
     paths: &LogPaths,

@@ -9,18 +9,17 @@
 
 use super::dump;
 use super::noop_copy::NoopCopyFilter;
-use crate::base::Result;
 use crate::command::db::{Context, Databases, Executed, Plan, put_functions, selected_database};
 use crate::command::model::failure::FailureKind;
 use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
 use crate::command::{COMMANDS, CommandFn};
-use crate::env::Env;
-use crate::lsm::WriteBatch;
 use crate::persistence::append_only::Replay;
 use crate::replication::AnnotatedPosition;
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Result, logging};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
 use std::path::Path;
 
 /// A time before every expiry.
@@ -70,13 +69,11 @@ impl<'d, E: Env> Replayer<'d, E> {
     }
 
     /// Sets whether a command that fails because of the data aborts the load. By default it is ignored.
-    #[doc(hidden)]
     pub fn set_strict(&mut self, is_strict: bool) {
         self.is_strict = is_strict;
     }
 
     /// Returns the number of commands that failed because of the data and were ignored.
-    #[doc(hidden)]
     pub fn failed_commands(&self) -> u64 {
         self.failed
     }

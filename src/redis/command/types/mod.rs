@@ -14,7 +14,6 @@ pub mod bloom;
 mod geo;
 pub(super) mod hash;
 pub mod hyperloglog;
-#[cfg(feature = "json")]
 pub mod json;
 pub mod list;
 mod member;
@@ -41,7 +40,7 @@ pub(super) const ALL: &[ValueType] = &[
     zset::TYPE,
     hash::TYPE,
     stream::TYPE,
-    #[cfg(feature = "json")] json::TYPE,
+    json::TYPE,
     bloom::TYPE,
 ];
 

@@ -8,7 +8,7 @@ use super::packed::format::{DETACHED_SIZE, DetachedPart};
 use super::zset::{self, format::Keys};
 use crate::command::db::{Batch, Databases};
 use crate::command::registry::Spec;
-use crate::env::Env;
+use aidb_engine::env::Env;
 
 /// Minimum number of members worth prefetching.
 const MEMBERS_MIN: usize = 4;
@@ -18,7 +18,6 @@ const POPPED_SET_LEN_MIN: u64 = 8192;
 
 impl Spec {
     /// Returns a request's key and one member that it will look up.
-    #[doc(hidden)]
     pub fn member<'a>(&self, args: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
         let member = match self.name {
             "hdel" | "hexists" | "hget" | "hincrby" | "hincrbyfloat" | "hmget" | "hmset" | "hset" | "hsetnx"
@@ -43,7 +42,6 @@ impl Spec {
 
 impl<E: Env> Databases<E> {
     /// Like [`prefetch`](Self::prefetch), but also prefetches one member of the collection.
-    #[doc(hidden)]
     pub fn prefetch_member(&self, db: usize, key: &[u8], member: &[u8]) -> bool {
         self.prefetch_element(db, key, |raw, size| match size {
             DETACHED_SIZE => raw.extend_from_slice(&DetachedPart::Base.name()),
@@ -54,7 +52,6 @@ impl<E: Env> Databases<E> {
 
 impl<E: Env> Batch<'_, E> {
     /// Prefetches members into the CPU cache if the leading `requests` target the same in-memory collection.
-    #[doc(hidden)]
     pub fn warm_members<'a>(&mut self, db: usize, requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])> + Clone) {
         let lookups = requests.clone().map_while(|(spec, args)| spec.member(args));
         let Some((key, _)) = lookups.clone().next() else {

@@ -5,11 +5,11 @@
 //! An import buffers a few thousand pieces at a time, then opens the value, adds them and saves it. Values of any size
 //! therefore need little memory, and small ones are written only once.
 
-use crate::base::Result;
 use crate::command::model::format;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::persistence::value::{Kind, Piece, Shape};
+use aidb_engine::base::Result;
 
 /// An import flushes its buffer when it reaches one of these limits.
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };

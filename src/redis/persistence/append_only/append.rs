@@ -10,9 +10,9 @@
 //! into zeros, which Redis refuses to load. The data is therefore synced before truncating, and the truncation before
 //! the next append.
 
-use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
-use crate::planted;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
+use aidb_engine::planted;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -8,10 +8,10 @@
 
 use super::append::AppendFile;
 use super::format::{put_argument, put_checksum, put_command, put_count};
-use crate::base::Result;
-use crate::env::Env;
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
-use aidb_engine::internal::ExportGuard;
+use aidb_engine::base::Result;
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::env::Env;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of elements per command, and the total element size at which a command is emitted.

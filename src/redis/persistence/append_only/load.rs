@@ -18,11 +18,10 @@
 
 use super::manifest::{Manifest, Part};
 use super::read::{Malformed, Reader, Step};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
 use crate::persistence::rdb::format::{MAGIC, VALKEY};
-use crate::planted;
-use aidb_engine::internal::{ErrorExt, logging};
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, read_file};
+use aidb_engine::planted;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -145,7 +144,7 @@ impl Files {
     /// Finds the files of the log at `paths`.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence): the manifest is malformed, or a file in it is missing.
+    /// [`Persistence`](aidb_engine::ErrorKind::Persistence): the manifest is malformed, or a file in it is missing.
     pub fn find<E: Env>(env: &E, paths: &LogPaths) -> Result<Files> {
         let disk = env.disk();
         let path = paths.manifest();
@@ -213,7 +212,7 @@ impl Files {
     /// Replays the entire log into `replay`, in order.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
+    /// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
     /// rejects, or a torn tail unless `allow_torn` is set. I/O errors are propagated. Anything already passed to
     /// `replay` is not rolled back.
     pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, allow_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
@@ -221,7 +220,7 @@ impl Files {
     }
 
     /// Like [`load`](Self::load), but `policy` decides what may be discarded.
-    pub(crate) fn load_with<E: Env>(
+    pub fn load_with<E: Env>(
         &self,
         env: &E,
         paths: &LogPaths,

@@ -9,8 +9,8 @@ use super::load::{begins_with_snapshot, len, log_of_part};
 use super::manifest::Manifest;
 use super::read::{Reader, Step};
 use super::{Files, LogPaths};
-use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, OpenMode, read_file};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{DirEntry, Disk, Env, OpenMode, read_file};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 

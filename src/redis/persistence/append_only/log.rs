@@ -31,11 +31,11 @@ use super::append::AppendFile;
 use super::format::{put_checksum, put_command, put_date};
 use super::load::{Files, Loaded, LogEnd, LogPaths, len};
 use super::manifest::{Manifest, Part};
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
-use crate::planted;
-use aidb_engine::internal::hold_and_lock;
-use aidb_engine::internal::{ErrorExt, deleted_error, write_beside};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::disk::{deleted_error, write_beside};
+use aidb_engine::env::file_check::hold_and_lock;
+use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
+use aidb_engine::planted;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,6 @@ impl fmt::Display for StoppedError {
 impl std::error::Error for StoppedError {}
 
 /// Why a log refuses writes between a load and its next rewrite.
-#[doc(hidden)]
 pub const LACKS_LOADED_DATA: &str = "the log is missing the most recently loaded data";
 
 /// A newly created increment that does not receive appends yet.
@@ -202,7 +201,7 @@ impl<E: Env> CommandLog<E> {
         let dir = paths.dir();
         let manifest = paths.manifest();
         let (env, lock) = lock_and_clean_dir(&env, &dir)?;
-        let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
+        let mut manifest = match aidb_engine::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 write_placeholder_manifest(&env, &paths)?;
@@ -419,7 +418,7 @@ impl<E: Env> CommandLog<E> {
     /// Returns a file that is missing, or the manifest if it does not list the current files.
     fn lost_file(&self, manifest: &Manifest) -> Option<PathBuf> {
         let path = self.paths.manifest();
-        let is_listed = match crate::env::read_file(self.env.disk(), &path) {
+        let is_listed = match aidb_engine::env::read_file(self.env.disk(), &path) {
             // A failed rewrite may have added a base, but it keeps the last increment.
             Ok(bytes) => Manifest::decode(&path, &bytes)
                 .is_ok_and(|stored| manifest.increments.last().is_none_or(|last| stored.increments.contains(last))),
@@ -450,7 +449,6 @@ impl<E: Env> CommandLog<E> {
     }
 
     /// Returns how far the log reaches, including what is not synced yet. Meaningless until a new log has its base.
-    #[doc(hidden)]
     pub fn end(&self) -> LogEnd {
         // Both locks keep a rewrite from changing one of the terms.
         let manifest = self.manifest.lock();

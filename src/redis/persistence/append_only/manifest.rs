@@ -15,7 +15,7 @@
 //!
 //! Source: `aofLoadManifestFromFile` in `aof.c` of Redis 7.0.
 
-use crate::base::{Error, Result};
+use aidb_engine::base::{Error, Result};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -46,7 +46,7 @@ impl Manifest {
     /// Parses a manifest. `path` is only used in errors.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with the offset of the malformed line.
+    /// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the offset of the malformed line.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest> {
         const REMEDY: &str = "restore it from a backup, or rewrite it with the line `file NAME seq N type b` for the \
                               base, then `file NAME seq N type i` for each incremental file in order";

@@ -15,23 +15,20 @@
 
 mod append;
 mod base;
-#[doc(hidden)]
 pub mod format;
-pub(crate) mod load;
-pub(crate) mod locate;
+pub mod load;
+pub mod locate;
 mod log;
-#[doc(hidden)]
 pub mod manifest;
 mod read;
-pub(crate) mod snapshots;
+pub mod snapshots;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use base::CommandFile;
 pub use load::{Files, Loaded, LogPaths, Replay};
-#[doc(hidden)]
 pub use log::LACKS_LOADED_DATA;
 pub use log::{CommandLog, LoggedCommand, Prepared, Switched};
 pub use read::{Reader, Step};
-pub use writer::{AofSyncPolicy, AofWriter, load_aof, load_aof_in};
+pub use writer::{AofSyncPolicy, AofWriter, load_aof};

@@ -18,9 +18,8 @@
 //! nothing in the file tells whether that data had been synced.
 
 use super::format::{CHECKSUM_PREFIX, CHECKSUM_START, Found, checksum_line, parse};
-use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, OpenMode};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, OpenMode};
 use std::ops::Range;
 use std::path::Path;
 
@@ -98,7 +97,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Reads the next command.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) if the log is corrupt, or an I/O error.
+    /// [`Persistence`](aidb_engine::ErrorKind::Persistence) if the log is corrupt, or an I/O error.
     pub fn step(&mut self) -> Result<Step> {
         self.step_with(&mut |_| ())?.map_err(|Malformed { at, what }| {
             let end = self.offset();

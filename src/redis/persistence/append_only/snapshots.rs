@@ -4,11 +4,10 @@
 
 use super::load::{len, log_of_part};
 use super::locate::list;
-use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, OpenMode};
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, OpenMode};
 use std::path::{Path, PathBuf};
 
 /// Lists the RDB files in `dir`, whatever their names, except for logs and unfinished saves.

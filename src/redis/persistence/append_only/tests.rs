@@ -6,9 +6,9 @@ mod sources;
 mod tails;
 
 use super::*;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::StdEnv;
-use crate::log::test_env::TestEnv;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::StdEnv;
+use aidb_engine::log::test_env::TestEnv;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -461,7 +461,7 @@ fn a_writer_resumes_after_the_last_complete_command() {
         (AofSyncPolicy::No, "*1\r\n$5\r\nMULTI\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"),
         (AofSyncPolicy::Always, ""),
     ] {
-        let writer = AofWriter::new(&path, policy).unwrap();
+        let writer = AofWriter::open_in(StdEnv, &path, policy).unwrap();
         writer.log_command(&words("SET key value")).unwrap();
         writer.sync().unwrap();
         assert_eq!(writer.log_command(&[]).unwrap_err().kind(), &ErrorKind::InvalidArgument);
@@ -469,8 +469,11 @@ fn a_writer_resumes_after_the_last_complete_command() {
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, [&bytes, torn.as_bytes()].concat()).unwrap();
     }
-    assert_eq!(load_aof(&path).unwrap(), [words("SET key value"), words("SET key value"), words("SET key value")]);
-    assert_eq!(load_aof(dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
+    assert_eq!(
+        load_aof(&StdEnv, &path).unwrap(),
+        [words("SET key value"), words("SET key value"), words("SET key value")]
+    );
+    assert_eq!(load_aof(&StdEnv, dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
 }
 
 /// Regression test: if a snapshot's only key was a hash whose fields had all expired, the base file contained an empty

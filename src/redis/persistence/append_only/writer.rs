@@ -7,9 +7,8 @@ use super::append::AppendFile;
 use super::format::put_command;
 use super::load::{begins_with_snapshot, len};
 use super::read::{Reader, Step};
-use crate::base::{Error, Result};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, EnvJoin, Mutex, StdEnv};
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, EnvJoin, Mutex};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,19 +27,7 @@ pub enum AofSyncPolicy {
 }
 
 /// A thread-safe writer that appends commands to a file.
-///
-/// ```
-/// # mod aidb { pub use {aidb_command::*, aidb_engine::*}; }
-/// use aidb::persistence::{AofSyncPolicy, AofWriter, load_aof};
-/// # let dir = tempfile::tempdir()?;
-/// # let path = dir.path().join("appendonly.aof");
-/// let writer = AofWriter::new(&path, AofSyncPolicy::Always)?;
-/// writer.log_command(&["SET".to_string(), "key".to_string(), "value".to_string()])?;
-/// drop(writer);
-/// assert_eq!(load_aof(&path)?, [["SET", "key", "value"]]);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-pub struct AofWriter<E: Env = StdEnv> {
+pub struct AofWriter<E: Env> {
     shared: Arc<Shared<E>>,
     policy: AofSyncPolicy,
     sync_thread: Option<E::Join>,
@@ -65,21 +52,11 @@ impl<E: Env> std::fmt::Debug for AofWriter<E> {
     }
 }
 
-impl AofWriter {
+impl<E: Env> AofWriter<E> {
     /// Opens or creates the log at `path` for appending, truncating any torn tail.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt, or an I/O error.
-    pub fn new(path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter> {
-        AofWriter::open_in(StdEnv, path, policy)
-    }
-}
-
-impl<E: Env> AofWriter<E> {
-    /// Like [`new`](AofWriter::new), but uses `env`.
-    ///
-    /// # Errors
-    /// Same as [`new`](AofWriter::new).
+    /// The log is corrupt, or an I/O error.
     pub fn open_in(env: E, path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter<E>> {
         let path = env.disk().absolute(path.as_ref());
         let end = for_each_command(&env, &path, &mut |_, _| Ok(()))?;
@@ -98,7 +75,7 @@ impl<E: Env> AofWriter<E> {
     /// Appends a command: its name and its arguments.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the command is empty. On an I/O error or a full disk,
+    /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if the command is empty. On an I/O error or a full disk,
     /// nothing is appended. After a failed sync, every append fails.
     ///
     /// # Durability
@@ -177,17 +154,9 @@ impl<E: Env> Drop for AofWriter<E> {
 /// Reads a log's commands as argument lists. An incomplete command or transaction at the end is skipped.
 ///
 /// # Errors
-/// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt or an argument is not valid
+/// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the log is corrupt or an argument is not valid
 /// UTF-8, or an I/O error.
-pub fn load_aof(path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
-    load_aof_in(&StdEnv, path)
-}
-
-/// Like [`load_aof`], but uses `env`.
-///
-/// # Errors
-/// Same as [`load_aof`].
-pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
+pub fn load_aof<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
     let path = path.as_ref();
     if len(env.disk(), path)?.is_none() {
         return Err(Error::not_found(format_args!("there is no log at {}", path.display())));

@@ -4,8 +4,8 @@ use super::format::types;
 use super::input::Input;
 use super::packed::{Form, Item, Items};
 use super::stream;
-use crate::base::Result;
 use crate::persistence::value::{Kind, Piece, PieceResult};
+use aidb_engine::base::Result;
 
 /// A callback that receives a value piece by piece.
 pub type Give<'g> = dyn FnMut(Piece<'_>) -> PieceResult + 'g;

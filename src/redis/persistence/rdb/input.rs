@@ -5,11 +5,10 @@
 
 use super::format::{self, COMPRESSED, INT_8, INT_16, INT_32, LenPrefix};
 use super::lzf;
-use crate::base::checksum::Crc64;
-use crate::base::coding::Decoder;
-use crate::base::{Error, Result};
 use crate::persistence::value::{PieceError, PieceResult};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::checksum::Crc64;
+use aidb_engine::base::coding::Decoder;
+use aidb_engine::base::{Error, Result};
 use std::io;
 use std::path::Path;
 

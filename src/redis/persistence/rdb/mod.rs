@@ -13,9 +13,7 @@
 //!
 //! **Limits:** a string, or a packed part of a collection, is read into memory as a whole. All other data is streamed.
 
-#[doc(hidden)]
 pub mod format;
-#[doc(hidden)]
 pub mod module;
 
 mod body;
@@ -35,9 +33,8 @@ pub use body::Give;
 pub use input::{Input, ReadAt};
 pub use parallel::read_beside;
 pub use read::{is_whole, open, payload_kind, read_file, read_front, read_libraries, read_opened, read_payload};
-#[doc(hidden)]
 pub use read::{payload_module, read_module_payload};
 pub(crate) use read::{payload_module_or_array, payload_version, read_payload_as};
 pub use save::{SaveOptions, Saver, Sink};
-pub use strings::{DatabaseData, load_rdb, save_rdb};
+pub use strings::{DatabaseData, load_strings, save_strings};
 pub use write::{Body, end_payload, put_about, put_database, put_library, put_string};

@@ -6,9 +6,9 @@
 use super::format;
 use super::input::Input;
 use super::write::put_string_as;
-use crate::base::Result;
-use crate::base::coding::{get_u32, put_u64};
 use crate::persistence::value::{PieceError, PieceResult};
+use aidb_engine::base::Result;
+use aidb_engine::base::coding::{get_u32, put_u64};
 
 const END: u64 = 0;
 const SIGNED: u64 = 1;

@@ -10,7 +10,7 @@
 //! A header count of 65,535 (254 in a zipmap) means that the count is unknown. [`Items`] validates every length and the
 //! final totals, so a collection that was read to the end is valid.
 
-use crate::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 use std::borrow::Cow;
 
 const END: u8 = 0xff;

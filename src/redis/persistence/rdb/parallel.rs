@@ -4,9 +4,9 @@
 //! sends batches of a few thousand items in file order, with at most [`BATCHES_MAX`] queued.
 
 use super::module::{Field, ModuleHead, ModuleId};
-use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, Piece, PieceError, PieceResult, StreamId, StreamState};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;

@@ -4,10 +4,9 @@ use super::body::{self, Give};
 use super::format::{self, VALKEY_VERSION, VERSION_WITH_CHECKSUM};
 use super::input::Input;
 use super::module::{self, Field, ModuleHead, ModuleId};
-use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, PieceResult};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
 use std::path::Path;
 
 /// The database and expiry that apply to the next key.
@@ -21,7 +20,7 @@ struct NextKey {
 /// length.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
+/// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the file is corrupt or contains
 /// unsupported data, or an I/O error. `content` will have received only part of the snapshot.
 pub fn read_file<E: Env>(
     env: &E,
@@ -135,7 +134,7 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
             format::EXPIRY_MILLIS => next.expiry = Some(clamp_timestamp(input.u64()? as i64)),
             format::EXPIRY_SECONDS => {
                 let seconds: [u8; 4] = input.array()?;
-                let seconds = crate::base::coding::get_u32(&seconds, 0).expect("four bytes") as i32;
+                let seconds = aidb_engine::base::coding::get_u32(&seconds, 0).expect("four bytes") as i32;
                 next.expiry = Some(clamp_timestamp(i64::from(seconds) * 1000));
             }
             format::SIZES => {
@@ -330,7 +329,6 @@ fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
 }
 
 /// Returns the module type ID if the payload holds a module value.
-#[doc(hidden)]
 pub fn payload_module(payload: &[u8]) -> Option<ModuleId> {
     with_payload_input(payload, read_module_id).ok()
 }
@@ -353,7 +351,6 @@ fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {
 ///
 /// # Errors
 /// Same as [`read_payload`].
-#[doc(hidden)]
 pub fn read_module_payload(payload: &[u8], emit: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
     with_payload_input(payload, |input| {
         read_module_id(input)?;
@@ -391,7 +388,7 @@ fn read_type(input: &mut Input<'_>) -> Result<(u8, Kind)> {
 /// checksum in its footer.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or part of the value is
+/// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) if the payload is corrupt or part of the value is
 /// rejected.
 pub fn read_payload(payload: &[u8], emit: &mut Give<'_>) -> Result<()> {
     read_payload_as(payload, false, emit)
@@ -410,7 +407,7 @@ pub(crate) fn read_payload_as(payload: &[u8], streams_strings: bool, emit: &mut 
 /// Reads the function libraries from a `FUNCTION DUMP` payload. Use [`is_whole`] to check its footer.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or contains anything else.
+/// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) if the payload is corrupt or contains anything else.
 pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>> {
     with_payload_input(payload, |input| {
         let mut libraries = Vec::new();
@@ -444,14 +441,14 @@ const FOOTER_BYTES: usize = 10;
 
 /// Returns the payload's version, or `None` if it is too short to have a footer.
 pub(crate) fn payload_version(payload: &[u8]) -> Option<u16> {
-    crate::base::coding::Decoder::new(payload.last_chunk::<FOOTER_BYTES>()?).u16()
+    aidb_engine::base::coding::Decoder::new(payload.last_chunk::<FOOTER_BYTES>()?).u16()
 }
 
 /// Returns whether a payload has a version and a valid checksum.
 pub fn is_whole(payload: &[u8]) -> bool {
     let Some((value, footer)) = payload.split_last_chunk::<FOOTER_BYTES>() else { return false };
-    let stored = crate::base::coding::get_u64(footer, 2);
-    let mut crc = crate::base::checksum::Crc64::redis();
+    let stored = aidb_engine::base::coding::get_u64(footer, 2);
+    let mut crc = aidb_engine::base::checksum::Crc64::redis();
     crc.update(&payload[..value.len() + 2]);
     stored == Some(0) || stored == Some(crc.value())
 }

@@ -4,13 +4,13 @@
 use super::format::{self, VERSION};
 use super::module::Field;
 use super::write::{Body, put_about, put_header, put_key_metadata, temporary};
-use crate::base::checksum::Crc64;
-use crate::base::coding::put_u64;
-use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::persistence::value::{KeyUse, Shape};
-use crate::planted;
-use aidb_engine::internal::ExportGuard;
+use aidb_engine::base::checksum::Crc64;
+use aidb_engine::base::coding::put_u64;
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use aidb_engine::planted;
 use std::path::{Path, PathBuf};
 
 /// Output is buffered until it reaches this size.

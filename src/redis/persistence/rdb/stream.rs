@@ -26,10 +26,9 @@ use super::format::{big_endian, put_id, put_len, types};
 use super::input::Input;
 use super::packed::{self, Form, Item, Items};
 use super::write;
-use crate::base::Result;
-use crate::base::coding::put_u64;
 use crate::persistence::value::{Piece, StreamId, StreamState};
-use aidb_engine::internal::logging;
+use aidb_engine::base::coding::put_u64;
+use aidb_engine::base::{Result, logging};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

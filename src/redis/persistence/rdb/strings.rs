@@ -3,9 +3,9 @@
 use super::read::read_file;
 use super::save::Saver;
 use super::write::{Body, put_database};
-use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceResult, Shape};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use bytes::Bytes;
 use std::path::Path;
 
@@ -14,30 +14,7 @@ use std::path::Path;
 pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 
 /// Saves `databases`, numbered from 0, to an RDB file that any Redis server can load.
-///
-/// # Durability
-/// The file survives a power loss once this returns. At any time, `path` is either the old file or the new one.
-///
-/// # Errors
-/// Any I/O error.
-///
-/// # Example
-/// ```
-/// # mod aidb { pub use {aidb_command::*, aidb_engine::*}; }
-/// # let dir = tempfile::tempdir()?;
-/// # let path = dir.path().join("dump.rdb");
-/// use aidb::persistence::{DatabaseData, load_rdb, save_rdb};
-/// let mut database = DatabaseData::new();
-/// database.insert("apple".to_string(), ("red".into(), None));
-/// save_rdb(&path, &[database.clone()])?;
-/// assert_eq!(load_rdb(&path)?, [database]);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-pub fn save_rdb(path: impl AsRef<Path>, databases: &[DatabaseData]) -> Result<()> {
-    save(&StdEnv, path.as_ref(), databases)
-}
-
-pub(super) fn save<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> Result<()> {
+pub fn save_strings<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> Result<()> {
     let mut saver = Saver::create(env, path)?;
     for (db, data) in databases.iter().enumerate() {
         let expires = data.values().filter(|(_, expiry)| expiry.is_some()).count();
@@ -54,16 +31,12 @@ pub(super) fn save<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> 
     saver.finish().map(drop)
 }
 
-/// Loads an RDB file written by [`save_rdb`] or by any Redis server, skipping expired keys.
+/// Loads an RDB file written by [`save_strings`] or by any Redis server, skipping expired keys.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
+/// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the file is corrupt or contains
 /// anything but strings with UTF-8 keys (use the server or `aidb import` for other data). I/O errors are propagated.
-pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>> {
-    load(&StdEnv, path.as_ref())
-}
-
-pub(super) fn load<E: Env>(env: &E, path: &Path) -> Result<Vec<DatabaseData>> {
+pub fn load_strings<E: Env>(env: &E, path: &Path) -> Result<Vec<DatabaseData>> {
     let mut loader = StringLoader { now_ms: env.wall().millis(), databases: Vec::new(), current: None };
     read_file(env, path, &mut loader, &mut |_, _| ())?;
     Ok(loader.databases)

@@ -1,12 +1,12 @@
 //! Tests snapshots in every encoding, built byte by byte or by the writer, as well as corrupt ones.
 
 use super::read::read_whole;
-use super::strings::{load, save};
+use super::strings::{load_strings, save_strings};
 use super::*;
-use crate::base::Result;
-use crate::base::checksum::Crc64;
-use crate::env::StdEnv;
 use crate::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape, StreamId, StreamState};
+use aidb_engine::base::Result;
+use aidb_engine::base::checksum::Crc64;
+use aidb_engine::env::StdEnv;
 use proptest::prelude::*;
 use std::path::Path;
 
@@ -203,10 +203,10 @@ fn strings_of_any_length_round_trip() {
         ("".into(), value("".into(), None)),
     ]);
     let databases = [first, DatabaseData::new(), DatabaseData::from([("k".into(), value("0012".into(), None))])];
-    save(&StdEnv, &path, &databases).unwrap();
-    assert_eq!(load(&StdEnv, &path).unwrap(), databases);
-    save(&StdEnv, &path, &databases[2..]).unwrap();
-    assert_eq!(load(&StdEnv, &path).unwrap(), databases[2..]);
+    save_strings(&StdEnv, &path, &databases).unwrap();
+    assert_eq!(load_strings(&StdEnv, &path).unwrap(), databases);
+    save_strings(&StdEnv, &path, &databases[2..]).unwrap();
+    assert_eq!(load_strings(&StdEnv, &path).unwrap(), databases[2..]);
     assert_eq!(dir.path().read_dir().unwrap().count(), 1, "no temporary file may remain");
 }
 
@@ -216,8 +216,8 @@ fn corruption_is_always_detected() {
     let path = dir.path().join("dump.rdb");
     let database =
         DatabaseData::from([("a".into(), ("b".into(), Some(u64::MAX >> 1))), ("c".into(), ("12345".into(), None))]);
-    save(&StdEnv, &path, &[database]).unwrap();
-    let intact = crate::env::read_file(&crate::env::StdDisk, &path).unwrap();
+    save_strings(&StdEnv, &path, &[database]).unwrap();
+    let intact = aidb_engine::env::read_file(&aidb_engine::env::StdDisk, &path).unwrap();
     assert!(read(&intact).is_ok());
 
     for at in 0..intact.len() {

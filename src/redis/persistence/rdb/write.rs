@@ -5,9 +5,9 @@
 use super::format::{self, types};
 use super::lzf;
 use super::stream;
-use crate::base::checksum::Crc64;
-use crate::base::coding::put_u64;
 use crate::persistence::value::{KeyUse, Kind, Piece, Shape};
+use aidb_engine::base::checksum::Crc64;
+use aidb_engine::base::coding::put_u64;
 use std::path::Path;
 
 /// Minimum length at which a string is compressed.
@@ -131,7 +131,6 @@ impl Body {
     }
 
     /// Like [`of_payload`](Self::of_payload), but only compresses if `compresses` is set.
-    #[doc(hidden)]
     pub fn of_payload_as(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
         out.push(encoding_for(&shape, false));
         Body::begin(out, shape, compresses, false)

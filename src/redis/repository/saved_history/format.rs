@@ -21,7 +21,7 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::base::coding::{Decoder, put_u32};
+use aidb_engine::base::coding::{Decoder, put_u32};
 
 type Hash = [u8; 32];
 

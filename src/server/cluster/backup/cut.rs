@@ -1,5 +1,5 @@
 //! Coordinates a *cut*, a causally consistent snapshot of all slots, for a backup. See
-//! [`cluster::cut`](crate::cluster::cut).
+//! [`cluster::cut`](aidb_consensus::cluster::cut).
 //!
 //! The coordinating node reads the groups that it replicates locally. For the other groups, the leaders hold a snapshot
 //! that it fetches through `remote_keys`.
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
-use crate::cluster::bus::format::{FrameKind, decode_ask, encode_ask};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::cluster::cut::{CutId, MARK_TIME};
-use crate::command::db::DatabaseSnapshot;
-use crate::env::{Env, Mono, NodeId};
-use crate::membership::bus::link::VERSION_WITH_GOSSIP;
-use crate::persistence::rdb::SaveOptions;
-use crate::raft::LeaderTerm;
-use crate::server::cluster::node::Cluster;
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{HostEnv, Mutex, sleep, timeout};
-use crate::server::storage::save::View;
+use crate::cluster::node::Cluster;
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::{HostEnv, Mutex, sleep, timeout};
+use crate::storage::save::View;
+use aidb_consensus::cluster::bus::format::{FrameKind, decode_ask, encode_ask};
+use aidb_consensus::cluster::bus::request::format::{Outcome, RequestKind};
+use aidb_consensus::cluster::cut::{CutId, MARK_TIME};
+use aidb_consensus::membership::bus::link::VERSION_WITH_GOSSIP;
+use aidb_consensus::raft::LeaderTerm;
+use aidb_engine::base::coding::{Decoder, get_u64, put_u32, put_u64};
+use aidb_engine::env::{Env, Mono, NodeId};
+use aidb_redis::command::db::DatabaseSnapshot;
+use aidb_redis::persistence::rdb::SaveOptions;
 
 /// Opcodes for the cut protocol's steps.
 const MARK: u8 = 5;

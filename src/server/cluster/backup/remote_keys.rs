@@ -14,19 +14,19 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::cut::{decode_groups, encode_groups};
-use crate::base::{Error, Result};
-use crate::cluster::bus::request::format::{KeysReply, Outcome, RequestKind};
-use crate::cluster::cut::CutId;
-use crate::command::db::DatabaseSnapshot;
-use crate::command::dump::{KeySummary, RemoteKeys, encode_keys};
-use crate::command::store::Store;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::request::Requester;
-use crate::persistence::rdb::SaveOptions;
-use crate::server::clients::snapshot_hold::ExportHold;
-use crate::server::cluster::node::Cluster;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Runtime};
+use crate::clients::snapshot_hold::ExportHold;
+use crate::cluster::node::Cluster;
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Runtime};
+use aidb_consensus::cluster::bus::request::format::{KeysReply, Outcome, RequestKind};
+use aidb_consensus::cluster::cut::CutId;
+use aidb_consensus::membership::bus::request::Requester;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, NodeId};
+use aidb_redis::command::db::DatabaseSnapshot;
+use aidb_redis::command::dump::{KeySummary, RemoteKeys, encode_keys};
+use aidb_redis::command::store::Store;
+use aidb_redis::persistence::rdb::SaveOptions;
 
 /// Maximum size of the key data in one reply.
 const PART_BYTES: usize = 1 << 20;

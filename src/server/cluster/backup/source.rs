@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::base::Error;
-use crate::cluster::metadata::format::FIRST_ORIGIN;
-use crate::cluster::metadata::{ClusterMetadata, stored};
-use crate::command::store::Store;
-use crate::membership::recovery;
-use crate::persistence::rdb::SaveOptions;
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::error::ServerError;
-use crate::server::storage::save::View;
-use crate::server::user::set::{UserSet, parse_shared};
+use crate::cluster::node::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::error::ServerError;
+use crate::storage::save::View;
+use crate::user::set::{UserSet, parse_shared};
+use aidb_consensus::cluster::metadata::format::FIRST_ORIGIN;
+use aidb_consensus::cluster::metadata::{ClusterMetadata, stored};
+use aidb_consensus::membership::recovery;
+use aidb_engine::base::Error;
+use aidb_redis::command::store::Store;
+use aidb_redis::persistence::rdb::SaveOptions;
 
 /// The shared setting that stores a restored cluster's backup origin, the ID under which it writes backups.
 const ORIGIN: &str = "backup-origin";

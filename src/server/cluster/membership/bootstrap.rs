@@ -1,4 +1,4 @@
-//! Bootstrap: an [idle](crate::server::cluster::idle) server joins a cluster or creates one.
+//! Bootstrap: an [idle](crate::cluster::idle) server joins a cluster or creates one.
 //!
 //! | when an idle server | it |
 //! |---|---|
@@ -18,25 +18,25 @@ use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
 
 use super::settings::{applicant, guard_of};
-use crate::cluster::bus::format::FrameKind;
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::env::NodeId;
-use crate::membership::address::ListedNode;
-use crate::membership::bus::frame::{HELLO_TIME, read_hello, write_frame};
-use crate::membership::bus::passwords::UNPROVEN;
-use crate::membership::bus::request::read_request;
-use crate::membership::bus::transport::reason;
-use crate::membership::join::{self, Applicant, read_application};
-use crate::membership::node_list::Admission;
-use crate::membership::{NodeSettings, Program};
-use crate::runtime::Listener;
-use crate::server::cluster::idle::{Introductions, link_port};
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::{Guard, NodeDir, Sockets};
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, TcpStream, timeout};
-use crate::server::table::CommandTable;
+use crate::cluster::idle::{Introductions, link_port};
+use crate::cluster::node::Cluster;
+use crate::cluster::{Guard, NodeDir, Sockets};
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{HostEnv, TcpStream, timeout};
+use crate::table::CommandTable;
+use aidb_consensus::cluster::bus::format::FrameKind;
+use aidb_consensus::cluster::bus::request::format::{Outcome, RequestKind};
+use aidb_consensus::membership::address::ListedNode;
+use aidb_consensus::membership::bus::frame::{HELLO_TIME, read_hello, write_frame};
+use aidb_consensus::membership::bus::passwords::UNPROVEN;
+use aidb_consensus::membership::bus::request::read_request;
+use aidb_consensus::membership::bus::transport::reason;
+use aidb_consensus::membership::join::{Applicant, read_application};
+use aidb_consensus::membership::node_list::Admission;
+use aidb_consensus::membership::{NodeSettings, Program, join};
+use aidb_consensus::runtime::Listener;
+use aidb_engine::env::NodeId;
 
 /// What an idle server does after handling a request.
 enum NextStep {
@@ -66,7 +66,7 @@ impl Cluster {
         if !config.is_in_cluster() || has_configured_peers || NodeDir::within(&config.data_dir).has_cluster() {
             return Ok(None);
         }
-        crate::server::cluster::data_dir_check::check(config)?;
+        crate::cluster::data_dir_check::check(config)?;
         if config.port == 0 {
             return Err("cluster-enabled: CLUSTER MEET needs a --port; set one, or use --cluster-nodes".into());
         }

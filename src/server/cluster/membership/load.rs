@@ -18,43 +18,44 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_command::internal::{
-    DATASET_FILE, DatasetRecord, Storage, TailPolicy, exists, is_superseded, list, locate_log, logs_in,
-    objection_to_other_logs, replay_log, snapshots_in,
-};
+use aidb_redis::persistence::append_only::Files;
+use aidb_redis::persistence::append_only::load::TailPolicy;
+use aidb_redis::persistence::append_only::locate::{exists, list, locate_log, logs_in, objection_to_other_logs};
+use aidb_redis::persistence::append_only::snapshots::{is_superseded, snapshots_in};
+use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, Storage};
 
 use super::settings::{applicant, guard_of};
-use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::Bootstrap;
-use crate::cluster::metadata::format::{FIRST_ORIGIN, FIRST_USERS};
-use crate::command::db::format::function_keys;
-use crate::command::db::{Common, DatabaseSnapshot};
-use crate::command::dump::{self, Loaded, Source};
-use crate::command::module_settings::ModuleSettings;
-use crate::command::slot::slots_of;
-use crate::command::store::{StoppedEngine, Store};
-use crate::command::{Context, Databases, MemoryStore, Replayer};
-use crate::env::{Disk, Env, NodeId};
-use crate::lsm::{Engine, WriteBatch};
-use crate::membership::NodeSettings;
-use crate::membership::node_dir::NodeFile;
-use crate::membership::node_list::NodeList;
-use crate::persistence::append_only::LogPaths;
-use crate::raft::NodeConfig;
-use crate::repository::{Choice, OpenBackup, Repository, is_repository};
-use crate::server::auth;
-use crate::server::cluster::node::{Cluster, groups_in, note_groups};
-use crate::server::cluster::{NodeDir, data_dir_check};
-use crate::server::config::external::keys;
-use crate::server::config::security::Confirmation;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
-use crate::server::storage::dataset::has_keys;
-use crate::server::storage::opening::engine_options;
-use crate::server::table::CommandTable;
-use crate::server::user::DEFAULT;
-use crate::server::user::set::with_default;
+use crate::auth;
+use crate::cluster::node::{Cluster, groups_in, note_groups};
+use crate::cluster::{NodeDir, data_dir_check};
+use crate::config::external::keys;
+use crate::config::security::Confirmation;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Runtime, run_blocking};
+use crate::storage::dataset::has_keys;
+use crate::storage::opening::engine_options;
+use crate::table::CommandTable;
+use crate::user::DEFAULT;
+use crate::user::set::with_default;
+use aidb_consensus::cluster::Bootstrap;
+use aidb_consensus::cluster::metadata::format::{FIRST_ORIGIN, FIRST_USERS};
+use aidb_consensus::membership::NodeSettings;
+use aidb_consensus::membership::node_dir::NodeFile;
+use aidb_consensus::membership::node_list::NodeList;
+use aidb_consensus::raft::NodeConfig;
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::{Disk, Env, NodeId};
+use aidb_engine::lsm::{Engine, WriteBatch};
+use aidb_redis::command::db::format::function_keys;
+use aidb_redis::command::db::{Common, DatabaseSnapshot};
+use aidb_redis::command::dump::{Loaded, Source};
+use aidb_redis::command::module_settings::ModuleSettings;
+use aidb_redis::command::slot::slots_of;
+use aidb_redis::command::store::{StoppedEngine, Store};
+use aidb_redis::command::{Context, Databases, MemoryStore, Replayer, dump};
+use aidb_redis::persistence::append_only::LogPaths;
+use aidb_redis::repository::{Choice, OpenBackup, Repository, is_repository};
 
 /// The staging directory, relative to the data directory.
 const NEW_DIR: &str = "cluster.new";
@@ -449,7 +450,12 @@ fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerErr
         // A copy that was cut short looks like a log that a crash has torn.
         let allow_torn =
             config.given(setting::AOF_LOAD_TRUNCATED).unwrap_or(config.confirms(Confirmation::IncompleteLoad));
-        let loaded = replay_log(&HostEnv, paths, TailPolicy { allow_torn, corrupt_bytes_limit }, &mut replayer)?;
+        let loaded = Files::find(&HostEnv, paths)?.load_with(
+            &HostEnv,
+            paths,
+            TailPolicy { allow_torn, corrupt_bytes_limit },
+            &mut replayer,
+        )?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!(
@@ -466,8 +472,8 @@ fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::write_file_atomic;
-    use crate::lsm::Options;
+    use aidb_engine::env::write_file_atomic;
+    use aidb_engine::lsm::Options;
 
     #[test]
     fn an_empty_disk_engine_does_not_hide_an_rdb_file() {

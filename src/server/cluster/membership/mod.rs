@@ -1,4 +1,4 @@
-//! The settings and commands by which servers create a cluster, join it and leave it. [`membership`](crate::membership)
+//! The settings and commands by which servers create a cluster, join it and leave it. [`membership`](aidb_consensus::membership)
 //! does the rest.
 
 mod bootstrap;

@@ -1,17 +1,19 @@
-//! `cluster-recover`: configures [in-place recovery](crate::membership::recovery).
+//! `cluster-recover`: configures [in-place recovery](aidb_consensus::membership::recovery).
 
 use std::path::PathBuf;
 
 use super::settings::{applicant, guard_of};
-use crate::membership::NodeSettings;
-use crate::membership::recovery::{self, Recovery};
-use crate::server::cluster::NodeDir;
-use crate::server::cluster::node::{Cluster, groups_in};
-use crate::server::config::{Config, setting};
-use crate::server::error::ServerError;
-use crate::server::host::HostEnv;
-use crate::server::storage::opening::engine_options;
-use crate::server::table::CommandTable;
+use crate::cluster::NodeDir;
+use crate::cluster::node::{Cluster, groups_in};
+use crate::config::{Config, setting};
+use crate::error::ServerError;
+use crate::host::HostEnv;
+use crate::storage::opening::engine_options;
+use crate::table::CommandTable;
+use aidb_consensus::membership::recovery::Recovery;
+use aidb_consensus::membership::{NodeSettings, recovery};
+use aidb_redis::command::db::recount_copy;
+use aidb_redis::command::repair::repair_copy;
 
 impl Cluster {
     /// Bootstraps the cluster again if recovery is configured, or finishes a recovery interrupted by a crash. Blocks.
@@ -40,6 +42,12 @@ impl Cluster {
             log_bytes: config.value(setting::CLUSTER_LOG_BYTES),
             applicant: &applicant(commands, config, &guard)?,
         };
-        recovery.run()
+        recovery.run(&|store, _, is_lossy| {
+            if is_lossy {
+                repair_copy(store)?;
+            }
+            // Recount, because `aidb repair` may have dropped some of the survivor's keys.
+            recount_copy(&HostEnv, store).map(|_| None)
+        })
     }
 }

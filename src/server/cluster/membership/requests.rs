@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::env::NodeId;
-use crate::membership::address::ListedNode;
-use crate::membership::bus::transport::reason;
-use crate::membership::changes::{NOT_UPGRADED, Unanswered};
-use crate::server::cluster::Cluster;
-use crate::server::error::ReplyError;
+use crate::cluster::Cluster;
+use crate::error::ReplyError;
+use aidb_consensus::cluster::bus::request::format::{Outcome, RequestKind};
+use aidb_consensus::membership::address::ListedNode;
+use aidb_consensus::membership::bus::transport::reason;
+use aidb_consensus::membership::changes::{NOT_UPGRADED, Unanswered};
+use aidb_engine::env::NodeId;
 
 impl Cluster {
     /// Changes the metadata and blocks until this node has applied the change. Sets `is_in_doubt` if a failed attempt

@@ -7,27 +7,27 @@
 //! 3. the only one of these with an address of `bind`;
 //! 4. the only one of these with an address of this machine.
 
-use crate::base::release::Release;
+use aidb_engine::base::release::Release;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::{Env, NodeId};
-use crate::membership::address::{ListedNode, PORT_OFFSET, bind_ip, parse_nodes};
-use crate::membership::addresses::NodeAddresses;
-use crate::membership::bus::passwords::Passwords;
-use crate::membership::join::Applicant;
-use crate::membership::node_list::{Admission, NodeList};
-use crate::membership::{NodeSettings, Program};
-use crate::server::auth;
-use crate::server::cluster::{Cluster, Guard, NodeDir};
-use crate::server::config::value::Setting;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
-use crate::server::table::CommandTable;
-use crate::server::user::set::{UserSet, admin_hashes, with_default};
+use crate::auth;
+use crate::cluster::{Cluster, Guard, NodeDir};
+use crate::config::value::Setting;
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
+use crate::table::CommandTable;
+use crate::user::set::{UserSet, admin_hashes, with_default};
+use aidb_consensus::membership::address::{ListedNode, PORT_OFFSET, bind_ip, parse_nodes};
+use aidb_consensus::membership::addresses::NodeAddresses;
+use aidb_consensus::membership::bus::passwords::Passwords;
+use aidb_consensus::membership::join::Applicant;
+use aidb_consensus::membership::node_list::{Admission, NodeList};
+use aidb_consensus::membership::{NodeSettings, Program};
+use aidb_engine::env::{Env, NodeId};
 
 /// How long to wait for a listed name to resolve to this machine. The shorter timeout applies when the other nodes have
 /// already formed a cluster.
@@ -123,7 +123,7 @@ fn initial_node_list(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
 }
 
 /// Loads the cluster secrets from `cluster-secret-file`, if set.
-pub(in crate::server::cluster) fn guard_of(config: &Config) -> Result<Guard, ServerError> {
+pub(in crate::cluster) fn guard_of(config: &Config) -> Result<Guard, ServerError> {
     let file = config.value(setting::CLUSTER_SECRET_FILE);
     if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Program::Server, Path::new(&file)) }
 }
@@ -302,11 +302,11 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::hash64;
-    use crate::cluster::bus::format::Hello;
-    use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
-    use crate::server::commands::COMMANDS;
-    use crate::server::user::set::parse_shared;
+    use crate::commands::COMMANDS;
+    use crate::user::set::parse_shared;
+    use aidb_consensus::cluster::bus::format::Hello;
+    use aidb_consensus::cluster::metadata::{ClusterMetadata, Member, NodeState};
+    use aidb_engine::base::hash::hash64;
 
     /// Builds a node configuration. In the test network, `db1` to `db3` resolve to 10.0.0.1 to 10.0.0.3.
     fn config(settings: &[(&str, &str)]) -> Config {
@@ -393,8 +393,8 @@ mod tests {
         let members = first.follow(&metadata);
         assert_eq!(members.all().collect::<Vec<_>>(), [NodeId(1), NodeId(3), NodeId(4)]);
         assert_eq!((members.hash(), &*members.node(NodeId(4)).host), (first.hash(), "db4"));
-        assert!(aidb_cluster::internal::farewell(&members, NodeId(2)).unwrap().contains("on 2027-01-31"));
-        assert_eq!(aidb_cluster::internal::farewell(&members, NodeId(4)), None);
+        assert!(members.farewell(NodeId(2)).unwrap().contains("on 2027-01-31"));
+        assert_eq!(members.farewell(NodeId(4)), None);
     }
 
     #[test]

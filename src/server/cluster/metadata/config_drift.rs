@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::env::NodeId;
-use crate::server::cluster::node::Cluster;
-use crate::server::config::parameters::Parameter;
-use crate::server::config::setting::{self, LIMITS};
-use crate::server::user::set::format_lines;
+use crate::cluster::node::Cluster;
+use crate::config::parameters::Parameter;
+use crate::config::setting;
+use crate::config::setting::LIMITS;
+use crate::user::set::format_lines;
+use aidb_engine::env::NodeId;
 
 /// Settings that must match on all nodes, in addition to the encoding limits and the users.
 const MUST_MATCH: [&Parameter; 6] = [

@@ -20,17 +20,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::coding::{get_u64, put_u64};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::cluster::metadata::{ClusterMetadata, LeaseEvent, stored};
-use crate::env::{Env, Mono, NodeId};
-use crate::membership::changes::Unchanged;
-use crate::planted;
-use crate::raft::LeaderTerm;
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
-use aidb_engine::internal::SortedMap;
+use crate::cluster::node::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::host::{Changes, HostEnv, Mutex, sleep, timeout};
+use aidb_consensus::cluster::bus::request::format::{Outcome, RequestKind};
+use aidb_consensus::cluster::metadata::{ClusterMetadata, LeaseEvent, stored};
+use aidb_consensus::membership::changes::Unchanged;
+use aidb_consensus::raft::LeaderTerm;
+use aidb_engine::base::coding::{get_u64, put_u64};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, Mono, NodeId};
+use aidb_engine::planted;
 
 /// How long a lease lasts. This is long enough to ride out a meta group election.
 const LEASE_DURATION: Duration = Duration::from_secs(4);

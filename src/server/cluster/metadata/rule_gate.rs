@@ -9,15 +9,14 @@
 //! **Invariant:** a change to the users fails if a member, or the release in `compatible-with`, would reject one of
 //! their rules, unless it removes such a rule. **Tripped by** `gate_admits_new_rule`.
 
-use crate::Release;
-use crate::cluster::metadata::ClusterMetadata;
-use crate::command::refusals::{FEATURE_LACKING_AT_NODE, FEATURE_RULED_OUT, FEATURE_UNKNOWN_AT_NODES};
-use crate::env::Env;
-use crate::planted;
-use crate::server::cluster::node::Cluster;
-use crate::server::config::setting;
-use crate::server::error::ReplyError;
-use crate::server::host::HostEnv;
+use crate::cluster::node::Cluster;
+use crate::config::setting;
+use crate::error::ReplyError;
+use crate::host::HostEnv;
+use aidb_consensus::cluster::metadata::ClusterMetadata;
+use aidb_engine::env::Env;
+use aidb_engine::{Release, planted};
+use aidb_redis::command::refusals::{FEATURE_LACKING_AT_NODE, FEATURE_RULED_OUT, FEATURE_UNKNOWN_AT_NODES};
 
 /// A command that Redis lacks.
 struct OwnCommand {
@@ -127,7 +126,7 @@ impl OwnCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::acl::describe;
+    use crate::acl::describe;
 
     fn corruption_rules(name: &str, rules: &str) -> usize {
         let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();

@@ -5,24 +5,24 @@
 
 use std::sync::Arc;
 
-use crate::base::coding::{Decoder, put_u64};
-use crate::base::key::ValueKind;
-use crate::cluster::bus::format::{FrameKind, encode_ask};
-use crate::cluster::bus::request::format::{RequestKind, decode_together, encode_together};
-use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::metadata::{ClusterMetadata, LeaseEvent};
-use crate::command::db::format::function_keys;
-use crate::command::store::Store;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::membership::bus::request::REQUEST_BYTES_MAX;
-use crate::membership::changes::{CONFLICT, Changed, Unchanged};
-use crate::server::cluster::node::Cluster;
-use crate::server::config::parameters::Parameter;
-use crate::server::config::{Config, setting};
-use crate::server::error::ReplyError;
-use crate::server::host::{HostEnv, Instant};
-use crate::server::resume::format::{LIBRARY_POSITION, NodeNotice};
+use crate::cluster::node::Cluster;
+use crate::config::parameters::Parameter;
+use crate::config::{Config, setting};
+use crate::error::ReplyError;
+use crate::host::{HostEnv, Instant};
+use crate::resume::format::{LIBRARY_POSITION, NodeNotice};
+use aidb_consensus::cluster::bus::format::{FrameKind, encode_ask};
+use aidb_consensus::cluster::bus::request::format::{RequestKind, decode_together, encode_together};
+use aidb_consensus::cluster::format::{Write, begin_entry, put_write, writes};
+use aidb_consensus::cluster::metadata::{ClusterMetadata, LeaseEvent};
+use aidb_consensus::membership::bus::request::REQUEST_BYTES_MAX;
+use aidb_consensus::membership::changes::{CONFLICT, Changed, Unchanged};
+use aidb_engine::base::coding::{Decoder, put_u64};
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_redis::command::db::format::function_keys;
+use aidb_redis::command::store::Store;
 
 /// Settings whose authoritative value is in the cluster metadata, where `CONFIG SET` updates it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
@@ -174,7 +174,7 @@ impl Cluster {
         before: Option<&ClusterMetadata>,
         metadata: &ClusterMetadata,
         data: &dyn Store,
-    ) -> crate::Result<()> {
+    ) -> aidb_engine::Result<()> {
         if let Some(events) = self.events() {
             events.settings_changed(&metadata.settings);
         }

@@ -10,7 +10,7 @@
 //!
 //! **Invariant:** a restart never reverts to users that this node has replaced. Because a node accepts clients before
 //! it has replayed the metadata, it caches the latest users in the `USERS` file and reads that first. The file holds
-//! the same value as the metadata, [encrypted](crate::log::sealed::format) if the data is. If it is corrupt, no client
+//! the same value as the metadata, [encrypted](aidb_engine::log::sealed::format) if the data is. If it is corrupt, no client
 //! can log in until the metadata is available. **Checked by** `a_restart_never_restores_an_old_password` and
 //! `stored_users_are_encrypted_with_the_nodes_key`.
 //!
@@ -22,26 +22,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::base::Error;
-use crate::cluster::bus::request::format::RequestKind;
-use crate::cluster::metadata::format::{FIRST_USERS, decode_users, encode_users};
-use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
-use crate::command::store::Store;
-use crate::log::sealed::format::{seal, unseal};
-use crate::membership::changes::{CONFLICT, Unchanged};
-use crate::membership::node_dir::NodeFile;
-use crate::server::auth::{self, password_history};
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::config::{Config, setting};
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{HostEnv, sleep, unblock};
-use crate::server::user::history::Previous;
-use crate::server::user::rules::RuleContext;
-use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
-use crate::server::user::{DEFAULT, User};
-use aidb_command::internal::saved_history_format::PasswordRecord;
-use aidb_command::internal::split_history;
+use crate::auth;
+use crate::auth::password_history;
+use crate::cluster::node::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::config::{Config, setting};
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::{HostEnv, sleep, unblock};
+use crate::user::history::Previous;
+use crate::user::rules::RuleContext;
+use crate::user::set::{UserSet, format_lines, parse_lines, parse_shared};
+use crate::user::{DEFAULT, User};
+use aidb_consensus::cluster::bus::request::format::RequestKind;
+use aidb_consensus::cluster::metadata::format::{FIRST_USERS, decode_users, encode_users};
+use aidb_consensus::cluster::metadata::{ClusterMetadata, SharedUsers};
+use aidb_consensus::membership::changes::{CONFLICT, Unchanged};
+use aidb_consensus::membership::node_dir::NodeFile;
+use aidb_engine::base::Error;
+use aidb_engine::log::sealed::format::{seal, unseal};
+use aidb_redis::command::store::Store;
+use aidb_redis::repository::saved_history::format::PasswordRecord;
+use aidb_redis::repository::saved_history::split_history;
 
 /// Delay between attempts to replicate a changed password.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

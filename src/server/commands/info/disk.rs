@@ -4,12 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::InfoSources;
-use crate::env::{Disk, Env};
-use crate::server::Server;
-use crate::server::metrics::figures::FigureList;
-use crate::server::metrics::figures::FigureValue::{Decimal, Status};
-use crate::server::storage::name_index;
-use aidb_command::internal::DatabasesExt;
+use crate::Server;
+use crate::metrics::figures::FigureList;
+use crate::metrics::figures::FigureValue::{Decimal, Status};
+use crate::storage::name_index;
+use aidb_engine::env::{Disk, Env};
 
 #[rustfmt::skip]
 fn add_health(server: &Server, list: &mut FigureList) {

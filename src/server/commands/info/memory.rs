@@ -9,11 +9,12 @@
 use std::fmt::Write as _;
 
 use super::InfoSources;
-use crate::server::Server;
-use crate::server::config::parameters::Parameter;
-use crate::server::metrics::figures::FigureList;
-use crate::server::metrics::figures::FigureValue::Decimal;
-use crate::server::os::allocator::{self, Figures};
+use crate::Server;
+use crate::config::parameters::Parameter;
+use crate::metrics::figures::FigureList;
+use crate::metrics::figures::FigureValue::Decimal;
+use crate::os::allocator;
+use crate::os::allocator::Figures;
 
 #[rustfmt::skip]
 pub(super) fn section(server: &InfoSources<'_>, list: &mut FigureList) {

@@ -8,12 +8,12 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::env::{Env, Mono};
-use crate::lsm::Statistics;
-use crate::server::Server;
-use crate::server::host::Mutex;
-use crate::server::os::allocator::{self, Figures};
-use crate::server::os::system_memory;
+use crate::Server;
+use crate::host::Mutex;
+use crate::os::allocator::Figures;
+use crate::os::{allocator, system_memory};
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::lsm::Statistics;
 
 const MEMORY_AGE_MAX: Duration = Duration::from_millis(100);
 /// Linux counts CPU time in steps of this length.

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::env::plant;
-use crate::server::Server;
-use crate::server::session::tests::{Talk, server};
+use crate::Server;
+use crate::session::tests::{Talk, server};
+use aidb_engine::env::plant;
 
 /// The SHA-1 of `return 1`.
 const DIGEST: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";

@@ -15,13 +15,13 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, Storage};
+use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, Storage};
 
 use super::Format;
-use crate::env::{Disk, Env, OpenMode};
-use crate::repository::INCOMPLETE;
-use crate::repository::restore::SETTINGS_FILE;
-use crate::server::config::{Config, EngineKind, setting};
+use crate::config::{Config, EngineKind, setting};
+use aidb_engine::env::{Disk, Env, OpenMode};
+use aidb_redis::repository::INCOMPLETE;
+use aidb_redis::repository::restore::SETTINGS_FILE;
 
 /// An empty file by which releases up to 0.5.0 recorded that the disk engine has used a data directory last.
 pub(crate) const DISK_ENGINE_MARKER: &str = "disk-engine";

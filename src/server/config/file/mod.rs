@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use super::Config;
 use super::parameters::PARAMETERS;
 use super::password_sources::SavedHistory;
-use crate::env::{Disk, Env, read_file, write_file_atomic_as};
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::table::CommandTable;
-use crate::server::user::DEFAULT;
-use crate::server::user::set::{default_alone, remove_plain_default, with_default};
+use crate::error::{ReplyError, ServerError, failure};
+use crate::table::CommandTable;
+use crate::user::DEFAULT;
+use crate::user::set::{default_alone, remove_plain_default, with_default};
+use aidb_engine::env::{Disk, Env, read_file, write_file_atomic_as};
 
 pub(crate) use redis::include;
 

@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use crate::server::error::{ServerError, failure};
+use crate::error::{ServerError, failure};
 
 /// The byte order mark that Windows editors put at the start of UTF-8 text.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";

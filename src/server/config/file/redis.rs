@@ -11,14 +11,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::{plain, source};
-use crate::command::glob;
-use crate::env::{Disk, Env};
-use crate::server::config::Config;
-use crate::server::config::parameters::{PARAMETERS, Parameter, unknown};
-use crate::server::error::{ServerError, failure};
-use crate::server::table::CommandTable;
-use crate::server::user::set::{add, put_word, quoted_rules};
-use crate::server::words::{self, quote};
+use crate::config::Config;
+use crate::config::parameters::{PARAMETERS, Parameter, unknown};
+use crate::error::{ServerError, failure};
+use crate::table::CommandTable;
+use crate::user::set::{add, put_word, quoted_rules};
+use crate::words;
+use crate::words::quote;
+use aidb_engine::env::{Disk, Env};
+use aidb_redis::command::glob;
 
 /// Maximum include depth. Deeper nesting is treated as a cycle.
 const DEPTH_MAX: usize = 16;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags, open, stat};
 
-use crate::env::{Env, read_file};
+use aidb_engine::env::{Env, read_file};
 
 /// The file name that stands for standard input.
 pub(crate) const STDIN: &str = "-";

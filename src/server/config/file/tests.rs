@@ -3,11 +3,11 @@
 use std::fs;
 
 use super::*;
-use crate::env::StdEnv;
-use crate::server::commands::COMMANDS;
-use crate::server::config::parameters::Parameter;
-use crate::server::config::setting;
-use crate::server::user::set::add;
+use crate::commands::COMMANDS;
+use crate::config::parameters::Parameter;
+use crate::config::setting;
+use crate::user::set::add;
+use aidb_engine::env::StdEnv;
 
 /// The directives from Debian's Redis 7.0 package, plus a comment.
 const DEBIAN: &str = r#"# A comment.

@@ -8,14 +8,14 @@ use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
 use super::plain;
-use crate::server::config::parameters::{PARAMETERS, Parameter, SettingKind, nearest};
-use crate::server::config::{Config, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::table::CommandTable;
-use crate::server::user::User;
-use crate::server::user::set::{add, quoted_rules};
-use crate::server::words;
-use aidb_engine::internal::SharedSort;
+use crate::config::parameters::{PARAMETERS, Parameter, SettingKind, nearest};
+use crate::config::{Config, setting};
+use crate::error::{ServerError, failure};
+use crate::table::CommandTable;
+use crate::user::User;
+use crate::user::set::{add, quoted_rules};
+use crate::words;
+use aidb_engine::base::sort::SharedSort;
 
 /// The section that defines ACL users.
 const USERS: &str = "users";

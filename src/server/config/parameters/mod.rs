@@ -10,7 +10,7 @@ pub(crate) use compat::OLD_NAMES;
 pub(crate) use suggestions::{nearest, unknown};
 
 use super::setting;
-use crate::server::error::{ServerError, failure};
+use crate::error::{ServerError, failure};
 
 /// The kind of values that a parameter accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The leader's end of a [resumable](crate::server::resume) connection.
+//! The leader's end of a [resumable](crate::resume) connection.
 //!
 //! An *attachment* links the client's node (the *entry node*) to a session here. *Fencing* the previous one stops it
 //! and waits until it has ended. *Receipts* are the replies that were stored with the connection's writes.
@@ -20,24 +20,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, Take};
 
 use super::forward::{has_departed, is_cut_off, must_drain, register};
-use crate::cluster::bus::format::PassedClient;
-use crate::command::db::AttachmentEvent;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::transport::Wire;
-use crate::planted;
-use crate::raft::LeaderTerm;
-use crate::server::Server;
-use crate::server::clients::{Client, call};
-use crate::server::cluster::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::host::HostEnv;
-use crate::server::net::listener::TOO_MANY;
-use crate::server::resume::attachments::Attachment;
-use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
-use crate::server::resume::journal::Journal;
-use crate::server::session::{Takeover, serve_resumable};
+use crate::Server;
+use crate::clients::{Client, call};
+use crate::cluster::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::host::HostEnv;
+use crate::net::listener::TOO_MANY;
+use crate::resume::attachments::Attachment;
+use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
+use crate::resume::journal::Journal;
+use crate::session::{Takeover, serve_resumable};
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::transport::Wire;
+use aidb_consensus::raft::LeaderTerm;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
+use aidb_redis::command::db::AttachmentEvent;
 
-/// How long a new leader holds requests back at most, while [connections resume](crate::server::resume::arrivals).
+/// How long a new leader holds requests back at most, while [connections resume](crate::resume::arrivals).
 pub(super) const RESUME_TIME: Duration = Duration::from_millis(250);
 
 /// A connection that asks to be attached.

@@ -1,4 +1,4 @@
-//! The entry node's end of a [resumable](crate::server::resume) connection. The *entry node* is the one that the client
+//! The entry node's end of a [resumable](crate::resume) connection. The *entry node* is the one that the client
 //! is connected to, and an *attachment* is its link to one session on the leader.
 //!
 //! One task per client relays bytes to and from the current leader, and attaches the connection again whenever that
@@ -21,22 +21,22 @@ use super::attach::{self, Arrival};
 use super::forward::{Leader, NO_LEADER, PAUSE, find_leader, goes_silent, leader_deadline};
 use super::logins::requests_login;
 use super::pipe::{ByteQueue, Pipe, WINDOW_BYTES};
-use crate::base::memory_pool::Reservation;
-use crate::cluster::bus::format::PassedClient;
-use crate::command::db::AttachmentEvent;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::frame::HELLO_TIME;
-use crate::membership::bus::transport::Wire;
-use crate::planted;
-use crate::server::Server;
-use crate::server::auth::users::UsersSnapshot;
-use crate::server::clients::{Client, Registration, call};
-use crate::server::cluster::Cluster;
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
-use crate::server::resume::KEPT_INPUT_BYTES_MAX;
-use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
-use crate::server::resume::subscribers::{KnownLeader, LeaderGuard};
-use crate::server::session::LastPipeline;
+use crate::Server;
+use crate::auth::users::UsersSnapshot;
+use crate::clients::{Client, Registration, call};
+use crate::cluster::Cluster;
+use crate::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
+use crate::resume::KEPT_INPUT_BYTES_MAX;
+use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
+use crate::resume::subscribers::{KnownLeader, LeaderGuard};
+use crate::session::LastPipeline;
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::frame::HELLO_TIME;
+use aidb_consensus::membership::bus::transport::Wire;
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::planted;
+use aidb_redis::command::db::AttachmentEvent;
 
 /// Larger frames are passed to the client as they arrive.
 const WHOLE_FRAME_BYTES_MAX: u64 = 2 << 20;

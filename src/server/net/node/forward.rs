@@ -10,7 +10,7 @@
 //! This keeps ordering, transactions, subscriptions, tracking and blocked commands in one place. A new connection waits
 //! up to `cluster-wait` for a leader, then gets a retryable error and is closed.
 //!
-//! If all nodes support it, the connection is [resumable](crate::server::resume), and `entry` and `attach` take over
+//! If all nodes support it, the connection is [resumable](crate::resume), and `entry` and `attach` take over
 //! from here. Otherwise its bytes are copied unframed. When the leader steps down, such a session sends its confirmed
 //! replies and closes, and the client reconnects as it would after a Redis failover.
 //!
@@ -31,21 +31,20 @@ use super::attach::{self, Arrival};
 use super::entry::{self, NewConnection};
 use super::pacing::ClusterChange;
 use super::{Forwarding, shared_link};
-use crate::Release;
-use crate::base::hash::hash64;
-use crate::cluster::bus::format::PassedClient;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::ServeClient;
-use crate::membership::bus::transport::Wire;
-use crate::planted;
-use crate::raft::LeaderTerm;
-use crate::runtime::Replayed;
-use crate::server::clients::{Client, Registration, Route, call};
-use crate::server::cluster::Cluster;
-use crate::server::config::setting;
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
-use crate::server::resume::format::{ConnectionId, LinkRequest, SHARED_LINK};
-use crate::server::{Server, session};
+use crate::clients::{Client, Registration, Route, call};
+use crate::cluster::Cluster;
+use crate::config::setting;
+use crate::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
+use crate::resume::format::{ConnectionId, LinkRequest, SHARED_LINK};
+use crate::{Server, session};
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::ServeClient;
+use aidb_consensus::membership::bus::transport::Wire;
+use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::Replayed;
+use aidb_engine::base::hash::hash64;
+use aidb_engine::env::{Env, NodeId};
+use aidb_engine::{Release, planted};
 
 /// The buffer size for a client's first read.
 const FIRST_BYTES: usize = 4 << 10;
@@ -351,7 +350,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
 
     Some(Box::new(move |mut wire| {
         let Some(registration) = register(&server, &client, true, None) else {
-            Host::spawn("refuse", async move { _ = wire.write_all(crate::server::net::listener::TOO_MANY).await });
+            Host::spawn("refuse", async move { _ = wire.write_all(crate::net::listener::TOO_MANY).await });
             return;
         };
         match (lead, leader) {

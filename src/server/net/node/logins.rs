@@ -1,9 +1,9 @@
 //! Finds the users that a resumable connection may be logged in as, when some of its requests have an unknown outcome.
 
-use crate::resp::{Limits, Parser};
-use crate::server::table::Registered;
-use crate::server::table::names::CommandNames;
-use aidb_command::internal::{LOGIN, SpecExt};
+use crate::table::Registered;
+use crate::table::names::CommandNames;
+use aidb_redis::command::registry::tags::LOGIN;
+use aidb_redis::resp::{Limits, Parser};
 
 /// Maximum number of requests that are parsed at once, which bounds the parser's memory.
 const REQUESTS_MAX: usize = 1024;
@@ -38,8 +38,8 @@ pub(super) fn requests_login(names: &CommandNames, queued: &[Vec<Vec<u8>>], inpu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::commands::COMMANDS;
-    use crate::server::config::Config;
+    use crate::commands::COMMANDS;
+    use crate::config::Config;
 
     #[test]
     fn only_a_login_command_with_the_name_counts() {

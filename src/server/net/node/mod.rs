@@ -15,15 +15,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::listener;
-use crate::cluster::bus::format::PassedClient;
-use crate::env::NodeId;
-use crate::membership::bus::ServeClient;
-use crate::server::Server;
-use crate::server::cluster::{Cluster, ClusterEvents, Sockets};
-use crate::server::error::ServerError;
-use crate::server::host::{Host, Runtime, TcpStream};
-use crate::server::resume::format::NodeNotice;
-use crate::server::storage::Replicated;
+use crate::Server;
+use crate::cluster::{Cluster, ClusterEvents, Sockets};
+use crate::error::ServerError;
+use crate::host::{Host, Runtime, TcpStream};
+use crate::resume::format::NodeNotice;
+use crate::storage::Replicated;
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::ServeClient;
+use aidb_engine::env::NodeId;
 
 pub(crate) use forward::serve_client;
 

@@ -1,5 +1,5 @@
 //! The background work for resumable connections: deleting receipts, propagating scripts, and reporting
-//! [moving subscribers](crate::server::resume::subscribers) and [arrivals](crate::server::resume::arrivals).
+//! [moving subscribers](crate::resume::subscribers) and [arrivals](crate::resume::arrivals).
 //!
 //! **Receipts.** A receipt holds replies that were stored with a write, for replay after a failover. Once a second, the
 //! leader asks the *entry nodes*, which hold the client sockets, about connections that have receipts but no session. A
@@ -15,17 +15,17 @@ use std::time::Duration;
 
 use super::attach::RESUME_TIME;
 use super::forward::{PAUSE, RESUMING_VERSION, connection_id, leader_deadline};
-use crate::cluster::bus::format::{FrameKind, encode_ask};
-use crate::env::{Env, NodeId};
-use crate::raft::LeaderTerm;
-use crate::server::Server;
-use crate::server::cluster::Cluster;
-use crate::server::config::setting;
-use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
-use crate::server::resume::format::{ConnectionId, NodeNotice};
-use crate::server::resume::subscribers::KnownLeader;
-use crate::server::script::body::Body;
-use aidb_engine::internal::SortedMap;
+use crate::Server;
+use crate::cluster::Cluster;
+use crate::config::setting;
+use crate::host::{HostEnv, Instant, run_blocking, sleep};
+use crate::resume::format::{ConnectionId, NodeNotice};
+use crate::resume::subscribers::KnownLeader;
+use crate::script::body::Body;
+use aidb_consensus::cluster::bus::format::{FrameKind, encode_ask};
+use aidb_consensus::raft::LeaderTerm;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, NodeId};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether its connections have reached a new leader, which holds requests back meanwhile.

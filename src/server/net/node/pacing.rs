@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::env::NodeId;
-use crate::raft::LeaderTerm;
-use crate::server::clients::WAKE_GROUP;
-use crate::server::cluster::Cluster;
-use crate::server::host::{Host, Mutex, Runtime, sleep};
+use crate::clients::WAKE_GROUP;
+use crate::cluster::Cluster;
+use crate::host::{Host, Mutex, Runtime, sleep};
+use aidb_consensus::raft::LeaderTerm;
+use aidb_engine::env::NodeId;
 
 /// Maximum number of resuming sessions that wait for a confirmation together, since its arrival wakes them all.
 const CONFIRMING_MAX: usize = 256;

@@ -19,16 +19,16 @@ use tokio::sync::Semaphore;
 
 use super::forward::admit;
 use super::streams::{BULK_BYTES, LinkStream, Multiplexer};
-use crate::base::hash::hash64;
-use crate::cluster::bus::format::PassedClient;
-use crate::env::{Env, NodeId};
-use crate::membership::bus::ServeClient;
-use crate::membership::bus::transport::Wire;
-use crate::server::Server;
-use crate::server::cluster::{Cluster, Sockets};
-use crate::server::host::{Host, HostEnv, Mutex, Runtime, sleep};
-use crate::server::resume::format::{ConnectionId, LinkRequest, SHARED_LINK, StreamHead, StreamKind};
-use aidb_engine::internal::SortedMap;
+use crate::Server;
+use crate::cluster::{Cluster, Sockets};
+use crate::host::{Host, HostEnv, Mutex, Runtime, sleep};
+use crate::resume::format::{ConnectionId, LinkRequest, SHARED_LINK, StreamHead, StreamKind};
+use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::membership::bus::ServeClient;
+use aidb_consensus::membership::bus::transport::Wire;
+use aidb_engine::base::hash::hash64;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Env, NodeId};
 
 const TICK: Duration = Duration::from_millis(500);
 /// A link is broken after this many ticks without input. Unlike a timeout, this tolerates a pause of the own process.

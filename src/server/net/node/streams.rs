@@ -28,11 +28,11 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::pipe::ByteQueue;
-use crate::base::memory_pool::{MemoryPool, Reservation};
-use crate::membership::bus::transport::Wire;
-use crate::server::clients::WAKE_GROUP;
-use crate::server::host::{Host, Mutex, Runtime};
-use crate::server::resume::format::{StreamHead, StreamKind};
+use crate::clients::WAKE_GROUP;
+use crate::host::{Host, Mutex, Runtime};
+use crate::resume::format::{StreamHead, StreamKind};
+use aidb_consensus::membership::bus::transport::Wire;
+use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
 
 /// The bytes that a stream may have in flight.
 const WINDOW_BYTES: usize = 64 << 10;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::server::Server;
-use crate::server::cluster::Cluster;
-use crate::server::error::ServerError;
-pub(crate) use crate::server::session::serve as serve_client;
-use crate::server::storage::Replicated;
+use crate::Server;
+use crate::cluster::Cluster;
+use crate::error::ServerError;
+pub(crate) use crate::session::serve as serve_client;
+use crate::storage::Replicated;
 
 pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {
     match *cluster {}

@@ -11,13 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::planted;
-use crate::replication::{ReplicationId, Stream};
-use crate::server::cluster::Cluster;
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, sleep, unblock};
-use crate::server::storage::leadership::LeaderTerm;
+use crate::cluster::Cluster;
+use crate::error::ServerError;
+use crate::host::{HostEnv, sleep, unblock};
+use crate::storage::leadership::LeaderTerm;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::replication::{ReplicationId, Stream};
 
 pub(super) const LEADER_CHANGED: &str = "this node no longer leads the cluster";
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -73,7 +73,7 @@ impl<'c> CommitGate<'c> {
                 self.committed = written;
             } else {
                 let cluster = self.cluster.clone();
-                let read = move || aidb_command::internal::stored_offset(&*cluster.applied_data(), id);
+                let read = move || aidb_redis::command::db::stored_offset(&*cluster.applied_data(), id);
                 self.committed = self.committed.max(unblock("feed", read).await??);
             }
         }

@@ -8,22 +8,22 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
-use crate::command::dump::SnapshotParts;
-use crate::env::{Disk, Env, Mono};
-use crate::log::LogOptions;
-use crate::replication::{DiskBacklog, Reader, ReplicationId};
-use crate::server::clients::Client;
-use crate::server::config::external::keys;
-use crate::server::config::output_limits::OutputLimit;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::metrics::figures::FigureList;
-use crate::server::metrics::figures::FigureValue::Parts;
-use crate::server::metrics::stats::Counter;
-use crate::server::replication::Replication;
-use aidb_command::internal::{ClusterStream, DatabasesExt, has_cluster_stream};
-use aidb_engine::internal::SortedMap;
+use crate::clients::Client;
+use crate::config::external::keys;
+use crate::config::output_limits::OutputLimit;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::ServerError;
+use crate::host::{HostEnv, Mutex};
+use crate::metrics::figures::FigureList;
+use crate::metrics::figures::FigureValue::Parts;
+use crate::metrics::stats::Counter;
+use crate::replication::Replication;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::env::{Disk, Env, Mono};
+use aidb_engine::log::LogOptions;
+use aidb_redis::command::db::replication::cluster_stream::{ClusterStream, has_cluster_stream};
+use aidb_redis::command::dump::SnapshotParts;
+use aidb_redis::replication::{DiskBacklog, Reader, ReplicationId};
 
 /// The options that a replica has sent with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,7 +19,7 @@
 //! Other replicas look for the EOF marker at the end of their last read, so the stream is held until their first
 //! acknowledgement.
 
-use crate::planted;
+use aidb_engine::planted;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,22 +30,22 @@ use tokio::sync::mpsc;
 
 use super::commit_gate::{CommitGate, LEADER_CHANGED};
 use super::replicas::{ReplicaLink, ReplicaOptions, SyncPhase};
-use crate::base::{Error, Result};
-use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
-use crate::command::dump;
-use crate::command::number::parse_integer;
-use crate::env::{Env, Mono};
-use crate::replication::psync::Ancestry;
-use crate::replication::{History, Reader, ReplicationId, StreamPosition, StreamReport};
-use crate::resp::{Limits, Parser};
-use crate::server::auth::Principal;
-use crate::server::clients::{Client, call};
-use crate::server::config::setting;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
-use crate::server::replication::Replication;
-use crate::server::storage::resync_room::{Pace, ResyncRoom};
-use aidb_command::internal::{LogCursor, LogSearch};
+use crate::auth::Principal;
+use crate::clients::{Client, call};
+use crate::config::setting;
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
+use crate::replication::Replication;
+use crate::storage::resync_room::{Pace, ResyncRoom};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, Mono};
+use aidb_redis::command::db::replication::raft_log::{LogCursor, LogSearch};
+use aidb_redis::command::db::{DatabaseSnapshot, ReplicaCopy};
+use aidb_redis::command::dump;
+use aidb_redis::command::number::parse_integer;
+use aidb_redis::replication::psync::Ancestry;
+use aidb_redis::replication::{History, Reader, ReplicationId, StreamPosition, StreamReport};
+use aidb_redis::resp::{Limits, Parser};
 
 /// Maximum size of one write to a replica.
 const WRITE_BYTES_MAX: usize = 256 << 10;

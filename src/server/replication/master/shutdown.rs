@@ -6,11 +6,11 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::server::clients::pause::{PauseCause, PauseScope};
-use crate::server::config::setting;
-use crate::server::error::ReplyError;
-use crate::server::replication::Replication;
+use crate::clients::pause::{PauseCause, PauseScope};
+use crate::config::setting;
+use crate::error::ReplyError;
+use crate::replication::Replication;
+use aidb_engine::env::Env;
 
 const NONE: u8 = 0;
 const WAITING: u8 = 1;

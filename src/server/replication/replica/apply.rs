@@ -7,22 +7,21 @@ use std::time::Duration;
 use super::guard::MasterReport;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
-use crate::base::{Error, ErrorKind};
-use crate::command::Context;
-use crate::command::db::Diverged;
-use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use crate::env::Env;
-use crate::replication::{History, StreamPosition};
-use crate::resp::{Encoder, Protocol};
-use crate::server::clients::Client;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, HostEnv, Runtime};
-use crate::server::publisher::SERVER;
-use crate::server::replication::Replication;
-use crate::server::script::{GuestCall, library};
-use crate::server::storage::leadership::{LeadPin, LeaderTerm};
-use crate::server::table::Dispatch;
-use aidb_command::internal::StreamApplierExt;
+use crate::clients::Client;
+use crate::error::{ServerError, failure};
+use crate::host::{Host, HostEnv, Runtime};
+use crate::publisher::SERVER;
+use crate::replication::Replication;
+use crate::script::{GuestCall, library};
+use crate::storage::leadership::{LeadPin, LeaderTerm};
+use crate::table::Dispatch;
+use aidb_engine::base::{Error, ErrorKind};
+use aidb_engine::env::Env;
+use aidb_redis::command::Context;
+use aidb_redis::command::db::Diverged;
+use aidb_redis::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
+use aidb_redis::replication::{History, StreamPosition};
+use aidb_redis::resp::{Encoder, Protocol};
 
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
 /// merged into one entry, and applying a large entry can cost a node its leadership.

@@ -32,14 +32,13 @@ use std::time::Duration;
 use super::link::keep_link;
 use super::state::log_master;
 use super::status::{LinkMember, LinkState, LinkStatus};
-use crate::base::ErrorKind;
-use crate::env::{Env, Mono};
-use crate::server::cluster::Cluster;
-use crate::server::config::value::{Master, SettingValue};
-use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{Task, sleep, unblock};
-use crate::server::replication::Replication;
-use aidb_command::internal::DatabasesExt;
+use crate::cluster::Cluster;
+use crate::config::value::{Master, SettingValue};
+use crate::error::{ReplyError, ServerError, failure};
+use crate::host::{Task, sleep, unblock};
+use crate::replication::Replication;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::env::{Env, Mono};
 
 /// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";

@@ -23,17 +23,18 @@
 use std::sync::atomic::AtomicU64;
 
 use super::cluster::RefusedOrder;
-use crate::base::ErrorKind;
-use crate::command::replica::{AnnouncedCopy, Target};
-use crate::env::Env;
-use crate::planted;
-use crate::replication::{History, ReplicationId, StreamPosition};
-use crate::server::config::setting;
-use crate::server::config::value::Master;
-use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Mutex, run_blocking};
-use crate::server::replication::Replication;
-use aidb_command::internal::{DatabasesExt, Followed, Role};
+use crate::config::setting;
+use crate::config::value::Master;
+use crate::error::ServerError;
+use crate::host::{HostEnv, Mutex, run_blocking};
+use crate::replication::Replication;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::replication::followed::Followed;
+use aidb_redis::command::replica::{AnnouncedCopy, Target};
+use aidb_redis::replication::{History, ReplicationId, StreamPosition};
+use aidb_redis::repository::dataset::Role;
 
 const MASTER_LACKS_DATA: &str = "the master may have restored a backup or lost its data, and this replica may have \
     later writes. To keep them, use SENTINEL FAILOVER, or without Sentinel send REPLICAOF NO ONE here and make the \
@@ -124,7 +125,7 @@ impl Replication {
         reply
     }
 
-    pub(in crate::server::replication) fn cluster_id(&self) -> Option<u64> {
+    pub(in crate::replication) fn cluster_id(&self) -> Option<u64> {
         self.cluster.as_ref().map(|cluster| cluster.cluster_term().cluster)
     }
 
@@ -241,7 +242,7 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::psync::SnapshotEnd;
+    use aidb_redis::replication::psync::SnapshotEnd;
 
     /// Builds a history from its first ID, and the later ones with the offsets at which they begin.
     fn history(first: u8, later: &[(u8, u64)]) -> History {

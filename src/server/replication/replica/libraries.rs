@@ -11,8 +11,8 @@
 //! **Limits:** a leader of group 0 that runs 0.4.0 or earlier cannot be asked, so nobody waits for it. Neither does a
 //! full resync of other groups.
 
-use crate::replication::ReplicationId;
-use crate::server::host::Mutex;
+use crate::host::Mutex;
+use aidb_redis::replication::ReplicationId;
 
 /// Positions in a master's stream before which all library changes have taken effect.
 #[derive(Default)]

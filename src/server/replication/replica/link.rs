@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aidb_command::internal::HandshakeExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 
@@ -20,18 +19,19 @@ use super::apply::Applier;
 use super::guard::MasterReport;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
-use crate::command::replica::{self, AnnouncedCopy};
-use crate::env::{Env, Mono};
-use crate::persistence::append_only::format::put_command;
-use crate::replication::psync::{Ancestry, Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
-use crate::replication::{History, ReplicationId, StreamPosition};
-use crate::server::config::setting;
-use crate::server::config::value::Master;
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, Interval, Runtime, sleep, timeout, unblock};
-use crate::server::replication::Replication;
-use crate::server::replication::failover::Attempt;
-use crate::server::tls;
+use crate::config::setting;
+use crate::config::value::Master;
+use crate::error::{ServerError, failure};
+use crate::host::{Host, Interval, Runtime, sleep, timeout, unblock};
+use crate::replication::Replication;
+use crate::replication::failover::Attempt;
+use crate::tls;
+use aidb_engine::env::{Env, Mono};
+use aidb_redis::command::replica;
+use aidb_redis::command::replica::AnnouncedCopy;
+use aidb_redis::persistence::append_only::format::put_command;
+use aidb_redis::replication::psync::{Ancestry, Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use aidb_redis::replication::{History, ReplicationId, StreamPosition};
 
 /// Bounds for the reconnection backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

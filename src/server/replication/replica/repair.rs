@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::status::LinkState;
-use crate::base::Result;
-use crate::base::health::{RepairHistory, RepairStatus};
-use crate::base::key::SeqNum;
-use crate::env::{Env, Mono};
-use crate::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::replication::Replication;
-use aidb_engine::internal::{REMEDY_DISCARD, is_discardable};
+use crate::host::{HostEnv, Mutex};
+use crate::replication::Replication;
+use aidb_engine::base::Result;
+use aidb_engine::base::health::{RepairHistory, RepairStatus};
+use aidb_engine::base::key::SeqNum;
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::lsm::corruption::{REMEDY_DISCARD, is_discardable};
+use aidb_engine::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
 
 /// Initial retry delay after a failed resync. It doubles up to 64 times this value.
 const RETRY_DELAY: Duration = Duration::from_secs(30);

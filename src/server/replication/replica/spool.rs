@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::Notify;
 
-use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, MutexGuard, OpenMode};
-use crate::server::host::{HostEnv, Mutex};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, MutexGuard, OpenMode};
 
 /// Maximum number of bytes buffered in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;

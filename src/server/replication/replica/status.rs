@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::command::replica::Target;
-use crate::env::{Env, Mono};
-use crate::server::host::{HostEnv, Mutex};
-use crate::server::replication::Replication;
+use crate::host::{HostEnv, Mutex};
+use crate::replication::Replication;
+use aidb_engine::env::{Env, Mono};
+use aidb_redis::command::replica::Target;
 
 /// The states of a replication link, in order of progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

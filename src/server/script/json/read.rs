@@ -1,8 +1,8 @@
 //! Parses JSON into Lua values.
 
 use super::{ARRAY_FLAG, Open, begin};
-use crate::server::script::native::{Call, Outcome};
-use crate::server::script::stack::Stack;
+use crate::script::native::{Call, Outcome};
+use crate::script::stack::Stack;
 
 /// A JSON token.
 #[derive(Clone, Copy)]

@@ -4,8 +4,8 @@ use std::ffi::c_int;
 use std::io::Write as _;
 
 use super::{ARRAY_FLAG, Invalid, Open, Settings, begin};
-use crate::server::script::native::{Call, Outcome};
-use crate::server::script::stack::{Item, Stack, TOP};
+use crate::script::native::{Call, Outcome};
+use crate::script::stack::{Item, Stack, TOP};
 
 /// Implements `cjson.encode`.
 pub(super) fn encode(call: &mut Call<'_>) -> Outcome {

@@ -1,14 +1,14 @@
 //! [`Framing`]: wraps the output of a resumable connection for its entry node, the one that the client is connected to.
 //!
 //! Each frame says how much input has been answered and how the session's state has changed, which is all that the
-//! entry node needs to [resume](crate::server::resume) the connection on another leader. The methods that this file
+//! entry node needs to [resume](crate::resume) the connection on another leader. The methods that this file
 //! adds to [`Transport`] have no effect on a plain connection.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]
 
 use super::{Progress, Transport};
-use crate::server::clients::call;
-use crate::server::commands::SessionState;
-use crate::server::resume::format::OutputHead;
+use crate::clients::call;
+use crate::commands::SessionState;
+use crate::resume::format::OutputHead;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Exit {
@@ -52,7 +52,7 @@ pub(super) struct Framing {
 
 impl Transport {
     /// Creates the transport for a resumable connection whose input continues at `offset`.
-    pub(in crate::server::session) fn framed(offset: u64, is_resumed: bool) -> Transport {
+    pub(in crate::session) fn framed(offset: u64, is_resumed: bool) -> Transport {
         // The entry node withholds a resumed connection's input until it gets a frame, which `wants_ack` ensures.
         let framing = Framing { consumed: offset, answered: offset, wants_ack: is_resumed, ..Framing::default() };
         Transport { framing: Some(Box::new(framing)), ..Transport::default() }
@@ -60,23 +60,23 @@ impl Transport {
 
     /// Returns whether another session can take over the requests that this one leaves unanswered.
     #[inline]
-    pub(in crate::server::session) fn is_resumable(&self) -> bool {
+    pub(in crate::session) fn is_resumable(&self) -> bool {
         self.framing.is_some()
     }
 
     /// Returns the offset of the session's input buffer in the connection's input.
-    pub(in crate::server::session) fn input_offset(&self) -> u64 {
+    pub(in crate::session) fn input_offset(&self) -> u64 {
         self.framing.as_ref().map_or(0, |framing| framing.consumed)
     }
 
     /// Returns whether the last frame has been loaded, or the session is abandoned.
-    pub(in crate::server::session) fn has_ended(&self) -> bool {
+    pub(in crate::session) fn has_ended(&self) -> bool {
         self.framing.as_ref().is_some_and(|framing| matches!(framing.exit, Exit::Done | Exit::Replicating))
     }
 
     /// Records that `bytes` were removed from the input buffer.
     #[inline]
-    pub(in crate::server::session) fn consume(&mut self, bytes: usize) {
+    pub(in crate::session) fn consume(&mut self, bytes: usize) {
         if let Some(framing) = &mut self.framing {
             framing.consumed += bytes as u64;
         }
@@ -84,7 +84,7 @@ impl Transport {
 
     /// Asks the entry node to acknowledge the next frame.
     #[inline]
-    pub(in crate::server::session) fn request_ack(&mut self) {
+    pub(in crate::session) fn request_ack(&mut self) {
         if let Some(framing) = &mut self.framing {
             framing.wants_ack = true;
         }
@@ -92,7 +92,7 @@ impl Transport {
 
     /// Reports the last executed request as unanswered.
     #[inline]
-    pub(in crate::server::session) fn withdraw_request(&mut self) {
+    pub(in crate::session) fn withdraw_request(&mut self) {
         if let Some(framing) = &mut self.framing {
             framing.is_withdrawn = true;
         }
@@ -100,28 +100,28 @@ impl Transport {
 
     /// Makes the last frame move the connection to its next session, instead of closing it.
     #[inline]
-    pub(in crate::server::session) fn detach(&mut self) {
+    pub(in crate::session) fn detach(&mut self) {
         if let Some(framing) = &mut self.framing {
             framing.exit = Exit::Detach;
         }
     }
 
     /// Makes the last frame leave the connection open for a replica.
-    pub(in crate::server::session) fn keep_open(&mut self) {
+    pub(in crate::session) fn keep_open(&mut self) {
         if let Some(framing) = self.framing.as_mut().filter(|framing| framing.exit == Exit::Close) {
             framing.exit = Exit::Replicate;
         }
     }
 
     /// If that frame has been sent, returns the head of an endless one, which carries everything for the replica.
-    pub(in crate::server::session) fn replication_head(&self) -> Option<OutputHead> {
+    pub(in crate::session) fn replication_head(&self) -> Option<OutputHead> {
         let framing = self.framing.as_ref().filter(|framing| framing.exit == Exit::Replicating && self.is_empty())?;
         Some(OutputHead { answered: framing.answered, reply_bytes: OutputHead::ENDLESS, ..OutputHead::default() })
     }
 
     /// Drops all further replies, so that the receipts decide what has happened.
     #[inline]
-    pub(in crate::server::session) fn abandon(&mut self) {
+    pub(in crate::session) fn abandon(&mut self) {
         if let Some(framing) = &mut self.framing {
             framing.exit = Exit::Done;
         }

@@ -18,16 +18,16 @@ use tokio::io::AsyncWrite;
 
 use super::KEPT_BYTES_MAX;
 use super::memory::resident_bytes;
-use crate::base::Result;
-use crate::command::db::Observed;
-use crate::env::Env;
-use crate::planted;
-use crate::resp::{Parser, ReplyStream};
-use crate::server::Server;
-use crate::server::clients::Client;
-use crate::server::clients::snapshot_hold::SnapshotHold;
-use crate::server::commands::SessionState;
-use crate::server::host::HostEnv;
+use crate::Server;
+use crate::clients::Client;
+use crate::clients::snapshot_hold::SnapshotHold;
+use crate::commands::SessionState;
+use crate::host::HostEnv;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::command::db::Observed;
+use aidb_redis::resp::{Parser, ReplyStream};
 use framing::Framing;
 
 /// How much of its input a session has answered with the replies that it loads.

@@ -28,11 +28,11 @@ pub(crate) const LONG: Duration = Duration::from_millis(1);
 mod tests {
     use super::store::YieldingStore;
     use super::*;
-    use crate::command::MemoryStore;
-    use crate::command::store::Store as _;
-    use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
-    use crate::lsm::WriteBatch;
-    use crate::server::host::{Host, Runtime, run_blocking};
+    use crate::host::{Host, Runtime, run_blocking};
+    use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv};
+    use aidb_engine::lsm::WriteBatch;
+    use aidb_redis::command::MemoryStore;
+    use aidb_redis::command::store::Store as _;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -22,9 +22,9 @@
 
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::{Host, HostEnv, Runtime};
+use crate::host::{Host, HostEnv, Runtime};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 
 /// Maximum number of times that a session yields while waiting for its records.
 const TURNS_MAX: usize = 8;
@@ -100,9 +100,9 @@ mod tests {
         assert_eq!(probes_with_async_disk().await, expected);
         #[cfg(debug_assertions)]
         {
-            crate::env::plant("srv_prefetch_keeps_turn");
+            aidb_engine::env::plant("srv_prefetch_keeps_turn");
             assert_ne!(probes_with_async_disk().await, expected);
-            crate::env::plant("");
+            aidb_engine::env::plant("");
         }
     }
 

@@ -3,17 +3,17 @@
 //! Long commands read many entries or large ones, or write much at once. An iteration therefore checks the clock
 //! regularly. After [`LONG`] it moves other sessions to another thread, and again after twice that time.
 
-use crate::base::release::Need;
-use crate::command::store::Readers;
+use aidb_engine::base::release::Need;
+use aidb_redis::command::store::Readers;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::LONG;
-use crate::base::Result;
-use crate::command::store::{InMemory, Position, Store, Walk};
-use crate::env::{Env, Mono};
-use crate::lsm::{Value, WriteBatch};
-use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
+use crate::host::{Host, HostEnv, Runtime, run_blocking};
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, Mono};
+use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_redis::command::store::{InMemory, Position, Store, Walk};
 
 /// The number of entries between clock checks.
 const ENTRIES_PER_CHECK: u32 = 256;

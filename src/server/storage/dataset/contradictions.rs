@@ -5,17 +5,19 @@
 
 use std::io::ErrorKind;
 
-use aidb_command::internal::{DatasetRecord, Storage, check_repair_finished, has_server_data};
+use aidb_redis::command::db::has_server_data;
+use aidb_redis::command::repair::check_repair_finished;
+use aidb_redis::repository::dataset::{DatasetRecord, Storage};
 
 use super::may_downgrade;
-use crate::env::{Disk, Env};
-use crate::lsm::Engine;
-use crate::repository::INCOMPLETE;
-use crate::server::config::security::Confirmation;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::storage::opening::engine_options;
+use crate::config::security::Confirmation;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use crate::storage::opening::engine_options;
+use aidb_engine::env::{Disk, Env};
+use aidb_engine::lsm::Engine;
+use aidb_redis::repository::INCOMPLETE;
 
 /// A file that every cluster node's data directory has.
 const NODE_FILE: &str = "cluster/CURRENT";

@@ -24,17 +24,18 @@ mod neighbors;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, LogEnd, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
+use aidb_redis::persistence::append_only::load::LogEnd;
+use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
 
-use crate::base::Error;
-use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
-use crate::planted;
-use crate::repository::restore::USERS_FILE;
-use crate::server::config::file::empty::DISK_ENGINE_MARKER;
-use crate::server::config::security::Confirmation;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, Mutex};
+use crate::config::file::empty::DISK_ENGINE_MARKER;
+use crate::config::security::Confirmation;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::{HostEnv, Mutex};
+use aidb_engine::base::Error;
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, read_file};
+use aidb_engine::planted;
+use aidb_redis::repository::restore::USERS_FILE;
 
 pub(crate) use contradictions::has_keys;
 
@@ -70,7 +71,7 @@ pub(crate) fn file_name(config: &Config) -> String {
 
 /// Returns whether the operator may downgrade to a release that ignores the record.
 fn may_downgrade(config: &Config) -> bool {
-    config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_5_0)
+    config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= aidb_engine::Release::V0_5_0)
 }
 
 /// Returns the files of earlier releases that the directory's main record takes over from.

@@ -5,13 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
-use aidb_command::internal::{DATASET_FILE, DatasetRecord, MemoryServer, Storage};
+use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, MemoryServer, Storage};
 
-use crate::env::{Disk, Env};
-use crate::server::config::security::Confirmation;
-use crate::server::config::{Config, EngineKind, setting};
-use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::config::security::Confirmation;
+use crate::config::{Config, EngineKind, setting};
+use crate::error::{ServerError, failure};
+use crate::host::HostEnv;
+use aidb_engine::env::{Disk, Env};
 
 fn port(config: &Config) -> u16 {
     if config.is_tls_only() { config.value(setting::TLS_PORT) } else { config.port }

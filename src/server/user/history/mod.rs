@@ -30,10 +30,10 @@ use std::sync::Arc;
 
 use super::set::UserSet;
 use super::{DEFAULT, Hash, User, hash};
-use crate::env::Env;
-use crate::planted;
-use crate::server::host::HostEnv;
-use aidb_command::internal::saved_history_format::{Digest, PasswordRecord};
+use crate::host::HostEnv;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
+use aidb_redis::repository::saved_history::format::{Digest, PasswordRecord};
 
 /// The passwords in a server's settings.
 pub(crate) struct Configured<'c> {

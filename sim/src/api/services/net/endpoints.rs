@@ -1,7 +1,7 @@
 //! The registry of open TCP streams, through which the driver resets them and readers slow their writers down.
 
 use crate::api::services::state::try_with_state;
-use aidb::base::hash::Map;
+use aidb_engine::base::hash::Map;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;

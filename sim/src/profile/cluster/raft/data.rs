@@ -3,8 +3,8 @@
 use crate::base::chooser::Salted;
 use crate::check::versions::Version;
 use aidb::Result;
-use aidb::command::store::Store;
 use aidb::lsm::WriteBatch;
+use aidb_redis::command::store::Store;
 use std::ops::Range;
 
 /// Holds the version of the data. It sorts before the model's keys.

@@ -12,10 +12,11 @@ use super::process::Process;
 use super::shared::enforce;
 use crate::Fault;
 use aidb::Result;
-use aidb::cluster::format::{self, Applied};
-use aidb::command::store::Store;
 use aidb::env::Env;
-use aidb::raft::{Generation, LeaderTerm};
+use aidb_consensus::cluster::format;
+use aidb_consensus::cluster::format::Applied;
+use aidb_consensus::raft::{Generation, LeaderTerm};
+use aidb_redis::command::store::Store;
 use std::sync::Arc;
 use std::time::Duration;
 

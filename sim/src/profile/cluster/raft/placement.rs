@@ -5,7 +5,7 @@
 use crate::base::chooser::Salted;
 use crate::runtime::scheduler::NODES_MAX;
 use aidb::env::NodeId;
-use aidb::raft::{ReplicaId, TargetMembership};
+use aidb_consensus::raft::{ReplicaId, TargetMembership};
 
 #[derive(Clone)]
 pub(super) struct Placement {

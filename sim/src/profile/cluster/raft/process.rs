@@ -11,14 +11,14 @@ use crate::check::linear::Call;
 use crate::check::versions::Version;
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, SimJoin, roll};
-use aidb::cluster::Node;
-use aidb::command::Databases;
-use aidb::command::store::Store;
 use aidb::env::{Env, EnvJoin, Mutex, NodeId};
 use aidb::lsm::{Options, WriteBatch};
-use aidb::raft::{Confirmation, Generation, LeaderTerm, NodeConfig};
 use aidb::{Error, Result};
-use aidb_cluster::internal;
+use aidb_consensus::cluster::Node;
+use aidb_consensus::raft::{Confirmation, Generation, LeaderTerm, NodeConfig};
+use aidb_consensus::raft::{GroupId, RepairOrder};
+use aidb_redis::command::Databases;
+use aidb_redis::command::store::Store;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
@@ -107,7 +107,10 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
             net.post(number, encode(&Request::CheckDatabases));
         }
     };
-    let started = process.node.start(process.databases.clone(), on_leader_change);
+    let reload =
+        |databases: Arc<Databases<SimEnv>>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
+    let started =
+        process.node.start(process.databases.iter().cloned().map(reload).collect(), Arc::new(on_leader_change));
     process.record(started.map_err(|error| Error::io("start threads of", &shared.dir(number), error)));
     process.serve(net);
 
@@ -117,7 +120,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
     }
     if shared.with(|state| state.is_over) {
         // All nodes are closing, so none could take over leadership.
-        internal::halt(&process.node);
+        process.node.halt();
     }
     let closed = process.node.close();
     process.record(process.node.failure().map_or(closed, Err));
@@ -135,8 +138,15 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
     };
     let transport = Arc::new(CheckedTransport::new(shared, number));
     let throttled = Arc::new(ThrottledTransport { node: number, net, checker: transport.clone() });
-    let node =
-        Arc::new(Node::open(env.clone(), &shared.dir(number), options, shared.groups().len(), config, throttled)?);
+    let node = Arc::new(Node::open(
+        env.clone(),
+        &shared.dir(number),
+        options,
+        shared.groups().len(),
+        config,
+        throttled,
+        aidb_redis::command::need_of_key,
+    )?);
     let databases = if shared.has_databases { open_databases(&node)? } else { Vec::new() };
 
     let group = |group| LocalGroup {
@@ -279,23 +289,23 @@ impl Process {
             Request::Read { group, salt } => self.as_leader(group, &|lead| self.read(group, lead, salt))?,
             Request::Inspect { group } => self.inspect(group)?,
             Request::TransferLeader { group } => {
-                internal::transfer_leader(&self.node, group, self.node.lead(group).unwrap_or_default());
+                self.node.raft().hand_over(GroupId::at(group), self.node.lead(group).unwrap_or_default());
             }
-            Request::TakeLead { group } => internal::request_lead(&self.node, group),
+            Request::TakeLead { group } => self.node.raft().request_lead(GroupId::at(group)),
             // Only a replica that has data can find it corrupt.
             Request::Resync { group, .. } | Request::Discard { group } if self.node.progress(group).0 <= 1 => {}
             Request::Resync { group, is_unreadable } => {
-                internal::report_corrupt(&self.node, group, false);
+                self.report_corrupt(group, RepairOrder::Copy);
                 if is_unreadable {
                     self.shared.group(group, |group| group.without_copy.push(self.number));
-                    internal::report_unreadable(&self.node, group);
+                    self.node.raft().set_unreadable(GroupId::at(group));
                 }
             }
             Request::Discard { group } => {
                 self.shared.group(group, |group| group.without_copy.push(self.number));
-                internal::report_corrupt(&self.node, group, true);
+                self.report_corrupt(group, RepairOrder::Discard);
                 self.env.sleep(DISCARD_TIME);
-                internal::report_corrupt(&self.node, group, false);
+                self.report_corrupt(group, RepairOrder::Copy);
             }
             Request::PeerExited(peer) => self.node.node_ended(NodeId(peer.into())),
             Request::Close => unreachable!("the main thread closes the node"),
@@ -349,8 +359,13 @@ impl Process {
             batch = data::change(&mut Salted::new(salt), version, content, ballast_bytes);
         };
         let version = self.shared.group(group, |group| group.versions.derive(parent, change));
-        internal::write_under(&self.node, group, lead, &mut batch)?;
+        self.node.store(group).write_under(lead, &mut batch)?;
         Ok(version)
+    }
+
+    /// Reports a group's current data as corrupt, so that the replica repairs it as `order` says.
+    fn report_corrupt(&self, group: usize, order: RepairOrder) {
+        self.node.raft().set_damaged(GroupId::at(group), Some(self.node.store(group).generation()), order);
     }
 
     fn read(&self, group: usize, lead: LeaderTerm, salt: u64) -> Result<Version> {

@@ -16,7 +16,7 @@ use crate::base::chooser::Salted;
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, roll};
 use aidb::env::{Env, Net, NodeId};
-use aidb::raft::wire::format::{MessageKind, decode_messages};
+use aidb_consensus::raft::wire::format::{MessageKind, decode_messages};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::VecDeque;

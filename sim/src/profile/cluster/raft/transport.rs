@@ -6,7 +6,7 @@ use crate::SimEnv;
 use crate::check::confirmed::Acknowledged;
 use crate::check::promise::{Durable, DurableCache, Lost};
 use crate::check::snapshot_chunks::ChunkRequests;
-use aidb::raft::wire::format::decode_messages;
+use aidb_consensus::raft::wire::format::decode_messages;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 

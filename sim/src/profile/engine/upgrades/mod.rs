@@ -25,7 +25,6 @@ use crate::check::value::StepId;
 use crate::host::world;
 use crate::runtime::env::is_damaged;
 use aidb::{Durability, Engine, ErrorKind, Map, MapDef, Options, Plain, Result, Sequence, TransactionOptions};
-use aidb_engine::internal::has_scratch_keyspaces;
 use maps::{Build, Maps};
 use model::Contents;
 use std::cell::Cell;
@@ -233,7 +232,10 @@ impl Shop {
     }
 
     fn check_no_scratch(&self, shared: &Shared) {
-        if has_scratch_keyspaces(&self.engine) && !self.engine.is_poisoned() && !may_lack_space(self.engine.env()) {
+        if self.engine.scratch_keyspaces().next().is_some()
+            && !self.engine.is_poisoned()
+            && !may_lack_space(self.engine.env())
+        {
             shared.fail("partial-upgrade", "the intermediate results of an upgrade are still there".into());
         }
     }

@@ -3,7 +3,7 @@
 use super::{Audit, AuditResult, expect_equal};
 use crate::profile::node::settings;
 use crate::runtime::server_program::specs;
-use aidb::command::registry::{READONLY, WRITE};
+use aidb_redis::command::registry::{READONLY, WRITE};
 use std::collections::BTreeMap;
 
 /// Name prefixes of the commands that are not sent without arguments, and why.

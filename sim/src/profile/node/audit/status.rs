@@ -12,7 +12,7 @@ use crate::profile::node::shared::{now_ns, world};
 use crate::profile::node::supervisor::PORT;
 use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{DISK_OR_STALL, Nodes, is_exempt, since};
-use aidb::command::slot::{SLOTS, part_of};
+use aidb_redis::command::slot::{SLOTS, part_of};
 use std::collections::BTreeMap;
 
 /// Asks for every section that does not depend on the host.

@@ -37,10 +37,10 @@
 //! Example: the address `a:1` without proofs is `0300 613a31 00`.
 
 use super::super::format::{GREETED_BYTES, Start, Status, put_text, take_text};
-use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::base::health::{HealthState, NodeHealth};
-use crate::env::NodeId;
 use crate::raft::GroupId;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::base::health::{HealthState, NodeHealth};
+use aidb_engine::env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of proofs in a HELLO.
@@ -82,7 +82,7 @@ impl Credentials {
 }
 
 /// Decodes, from a HELLO body, the ID of the cluster that the sender's cluster replaced, if any.
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(target_os = "linux")]
 pub(crate) fn decode_replaced(body: &[u8]) -> Option<u64> {
     let mut from = Decoder::new(body.get(GREETED_BYTES..)?);
     Credentials::take(&mut from)?;

@@ -25,9 +25,9 @@
 //!
 //! Example: the refusal `no` is `01 6e6f`.
 
-use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::env::NodeId;
 use ::bytes::Bytes;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
+use aidb_engine::env::NodeId;
 
 /// The request type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,6 @@ pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
 }
 
 /// Encodes a [`RequestKind::Together`] payload.
-#[doc(hidden)]
 pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (kind, data) in requests {
@@ -97,7 +96,6 @@ pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
 }
 
 /// Decodes a batch of requests. Returns `None` if it is malformed.
-#[doc(hidden)]
 pub fn decode_together(data: &[u8]) -> Option<Vec<(RequestKind, &[u8])>> {
     let mut from = Decoder::new(data);
     let mut requests = Vec::new();

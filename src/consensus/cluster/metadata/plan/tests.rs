@@ -326,7 +326,7 @@ fn full_node_gets_no_replicas() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(aidb_engine::internal::test_scale::scaled(24, 400) as u32))]
+    #![proptest_config(ProptestConfig::with_cases(aidb_engine::base::test_scale::scaled(24, 400) as u32))]
 
     #[test]
     #[ignore = "long: run with --ignored"]

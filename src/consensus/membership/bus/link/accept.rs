@@ -14,13 +14,13 @@ use crate::cluster::bus::format::{
 };
 use crate::cluster::bus::gossip::format::Gossip;
 use crate::cluster::bus::request::format::Outcome;
-use crate::env::NodeId;
 use crate::membership::bus::fragments::Reassembler;
 use crate::membership::bus::frame::{HELLO_TIME, read_frame, read_hello, write_frame};
 use crate::membership::bus::request::{read_request, serve_requests};
 use crate::membership::bus::transport::{Wire, broken};
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
+use aidb_engine::env::NodeId;
 
 impl<P: Platform> Links<P> {
     /// Receives a peer's messages until the connection breaks or a message is malformed. `from` and `local` are the

@@ -5,7 +5,7 @@
 //! [`crate::base::limits`], the write is refused.
 
 pub mod format;
-pub(crate) mod frame;
+pub mod frame;
 
 use self::format::{Operation, Operations, RECORD_HEADER_BYTES, put_operation};
 use crate::base::key::{SeqNum, ValueKind};
@@ -68,8 +68,9 @@ impl WriteBatch {
     }
 
     /// Reserves capacity for `bytes` more bytes of operations.
+    #[doc(hidden)]
     #[inline]
-    pub(crate) fn reserve(&mut self, bytes: usize) {
+    pub fn reserve(&mut self, bytes: usize) {
         self.operations.reserve(bytes);
     }
 
@@ -128,8 +129,9 @@ impl WriteBatch {
         }
     }
 
+    #[doc(hidden)]
     #[inline]
-    pub(crate) fn push(&mut self, operation: Operation<'_>) {
+    pub fn push(&mut self, operation: Operation<'_>) {
         if !self.fits(&operation) {
             let error = self.limit_error(&operation);
             self.first_error.get_or_insert(error);
@@ -208,8 +210,9 @@ impl WriteBatch {
     }
 
     /// Fails if an operation was left out of the batch because it exceeded a limit.
+    #[doc(hidden)]
     #[inline]
-    pub(crate) fn accepted(&self) -> Result<()> {
+    pub fn accepted(&self) -> Result<()> {
         self.first_error.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 

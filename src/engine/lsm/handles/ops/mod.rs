@@ -21,6 +21,6 @@ mod files;
 mod format_guard;
 pub mod ingest;
 mod live_files;
-pub(crate) mod pinned;
+pub mod pinned;
 pub mod read_only;
 pub mod repair;

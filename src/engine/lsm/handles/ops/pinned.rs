@@ -32,7 +32,8 @@ pub struct PinnedFile<'p> {
 
 impl<E: Env> Engine<E> {
     /// Flushes the engine and calls `copy` with its files pinned. The engine must have only one keyspace.
-    pub(crate) fn with_pinned_files<R>(&self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R> {
+    #[doc(hidden)]
+    pub fn with_pinned_files<R>(&self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R> {
         let core = self.core();
         let copied = copy(&PinnedFiles { engine: self, live: LiveFiles::take_flushed(core)? });
         // A closed engine no longer owns its directory.

@@ -259,17 +259,20 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Returns a view at `seq`, which must belong to a snapshot that was held while these files were written.
-    pub(crate) fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
+    #[doc(hidden)]
+    pub fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
         ReadOnly { until: Some(seq), ..self.clone() }
     }
 
     /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
-    pub(crate) fn clock_skew(&self) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn clock_skew(&self) -> Option<i64> {
         self.seen().clock.skew(&self.inner.env)
     }
 
     /// Returns when the value of `key` expires, in microseconds since 1970.
-    pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
+    #[doc(hidden)]
+    pub fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
         let (current, view) = self.current()?;
         current.get(key, view.seq, &self.inner.counters)?.map_or(Ok(None), |found| current.expiry(key, found, &view))
     }

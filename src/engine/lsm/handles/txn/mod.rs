@@ -77,7 +77,6 @@ use write_set::WriteSet;
 use write_view::{WriteView, WriteViewCursor};
 
 /// Coverage points that simulations with transactions should reach.
-#[doc(hidden)]
 pub const TXN_MARKS: &[&str] = &[
     "txn.commit",
     "txn.conflict_group",
@@ -92,7 +91,6 @@ pub const TXN_MARKS: &[&str] = &[
 ];
 
 /// Transaction bugs that the simulator can enable, as (name, effect).
-#[doc(hidden)]
 pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_closure_writes_directly", "a closure can write through a handle, which survives its rollback"),
     ("txn_deadlock_unseen", "deadlocks go undetected until the lock timeout"),

@@ -6,9 +6,9 @@
 //! compares the counters with a full scan.
 
 use super::working_set::CHANGE_BYTES;
-use crate::base::hash::Map;
 use crate::command::db::names::RecordKeys;
 use crate::command::model::format::{Header, key_hash, position, put_record_key};
+use aidb_engine::base::hash::Map;
 use std::collections::BTreeMap;
 
 /// Up to this many entries, a lookup is a linear search.

@@ -65,7 +65,6 @@ pub struct Message {
 }
 
 /// A change or message to deliver to subscribers.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Notice<'a> {
     Change(Change<'a>),

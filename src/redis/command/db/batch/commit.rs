@@ -16,17 +16,16 @@ use super::observed::{Observed, ObservedCommit, Occasion, show_locked};
 use super::output::Tally;
 use super::overlay::{BatchOverlay, CommandsRun, Refusal};
 use super::services::BatchServices;
-use crate::base::{Error, ErrorKind};
 use crate::command::db::format::{self, LAYOUT_KEY, Layout};
 use crate::command::db::{Databases, Db, Plan, State, names};
 use crate::command::model::format::{self as records, Header, Zone};
 use crate::command::store::{Position, Store};
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::replication::position::POSITION_KEY;
 use crate::resp::Encoder;
-use aidb_engine::internal::WriteBatchExt;
+use aidb_engine::base::{Error, ErrorKind};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -58,7 +57,6 @@ impl CommitFailure {
     }
 
     /// Returns whether the reply ending at `end` precedes the first change or message, and is therefore left in place.
-    #[doc(hidden)]
     pub fn spares(&self, end: usize) -> bool {
         self.replies.first().is_none_or(|(first, _)| end <= *first)
     }

@@ -37,7 +37,6 @@ use super::changes::Class;
 use super::overlay::{BatchOverlay, Refusal};
 use super::rights::Rights;
 use super::services::BatchServices;
-use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::locks::locking::Reach;
 use crate::command::db::{Context, State};
@@ -46,6 +45,7 @@ use crate::command::model::limits::Limit;
 use crate::command::model::slot::SLOTS;
 use crate::command::registry::tags::Tags;
 use crate::command::store::{ElementTrees, Store};
+use aidb_engine::base::hash::scatter;
 use std::ops::Range;
 
 /// The step from one seed to the next, as in SplitMix64.
@@ -134,7 +134,6 @@ impl<'c> Ctx<'c> {
     }
 
     /// Returns the command's Unix timestamp in microseconds.
-    #[doc(hidden)]
     pub fn now_us(&self) -> u64 {
         self.now_ms * 1000 + u64::from(self.micros)
     }

@@ -1,7 +1,7 @@
 //! [`DatabaseSet`]: flushes and swaps whole databases by changing which epoch each one refers to.
 
 use super::ctx::Ctx;
-use crate::planted;
+use aidb_engine::planted;
 
 impl<'c> Ctx<'c> {
     #[inline]

@@ -5,9 +5,9 @@
 use super::ctx::Ctx;
 use crate::command::Failure;
 use crate::command::model::format;
-use crate::lsm::Value;
-use aidb_engine::internal::is_discardable;
-use aidb_store::internal::Edit;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::corruption::is_discardable;
+use aidb_engine::store::memory::Edit;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;

@@ -13,8 +13,8 @@ use crate::command::Failure;
 use crate::command::db::Companion;
 use crate::command::model::format;
 use crate::command::registry::tags::COLLECTS;
-use crate::lsm::Value;
-use aidb_store::internal::Edit;
+use aidb_engine::lsm::Value;
+use aidb_engine::store::memory::Edit;
 use std::any::Any;
 
 /// Initial buffer capacity for an element's store key, enough for most keys.

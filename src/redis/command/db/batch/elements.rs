@@ -11,10 +11,9 @@
 use super::inline_key::InlineKey;
 use super::steps::ELEMENT_WEIGHT;
 use super::working_set::WorkingSet;
-use crate::base::Result;
 use crate::command::store::{Store, Walk};
-use crate::lsm::WriteBatch;
-use aidb_engine::internal::WriteBatchExt;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
@@ -478,7 +477,7 @@ mod tests {
     proptest! {
         #[test]
         fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
-            let store = MemoryStore::<crate::env::StdEnv>::new();
+            let store = MemoryStore::<aidb_engine::env::StdEnv>::new();
             let mut writes = WriteBatch::new();
             for (key, value) in &stored {
                 writes.put([*key], [*value]);

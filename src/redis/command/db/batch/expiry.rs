@@ -7,7 +7,7 @@ use super::changes::Class;
 use super::ctx::Ctx;
 use crate::command::Failure;
 use crate::command::model::format::Header;
-use crate::planted;
+use aidb_engine::planted;
 
 impl<'c> Ctx<'c> {
     #[inline(always)]

@@ -18,13 +18,14 @@
 //! **Tripped by** `cmd_elements_outlive_batch`. **Checked by** `undone_and_dropped_changes_leave_no_trace` and
 //! `a_snapshot_beside_an_endless_script_lacks_its_changes`.
 
-use crate::base::limits::BATCH_BYTES_MAX;
-use crate::base::{Error, Result};
 use crate::command::db::Ctx;
 use crate::command::store::{ElementTrees, Position, Store};
-use crate::lsm::{Value, WriteBatch};
-use aidb_engine::internal::SortedMap;
-use aidb_store::internal::{Edit, LogId, Tree, locked};
+use aidb_engine::base::limits::BATCH_BYTES_MAX;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_engine::store::memory::{Edit, LogId};
+use aidb_engine::store::tree::Tree;
 
 /// Maximum step capacity retained between batches.
 const RETAINED_STEPS_MAX: usize = 4096;
@@ -79,7 +80,7 @@ impl InPlace {
         }
 
         for (log, count) in &mut counts {
-            self.replaced_bytes -= locked(trees).compact(*log, count);
+            self.replaced_bytes -= trees.0.compact(*log, count);
         }
 
         // Each key belongs to a single log, so only the number of steps per log matters, not their order.
@@ -99,7 +100,7 @@ impl InPlace {
         key: &[u8],
         edit: Edit<'_>,
     ) -> Option<Value> {
-        let (log, old) = locked(trees).change(&self.logs, key, edit);
+        let (log, old) = trees.0.change(&self.logs, key, edit);
         let opened_log = !self.logs.contains(&log);
         if opened_log {
             self.logs.push(log);
@@ -127,7 +128,7 @@ impl InPlace {
             && let Some(step) = self.steps.pop()
             && let Some(trees) = trees
         {
-            locked(trees).revert_last(step.log);
+            trees.0.revert_last(step.log);
             if step.opened_log {
                 self.logs.pop();
             }
@@ -151,7 +152,7 @@ impl InPlace {
             && let Some(memory) = store.in_memory()
             && let Some(trees) = memory.element_trees()
         {
-            return locked(trees).commit(writes, &self.logs);
+            return trees.0.commit(writes, &self.logs);
         }
         store.write(writes)
     }
@@ -170,7 +171,7 @@ impl InPlace {
 }
 
 #[cfg(test)]
-impl<E: crate::env::Env> super::Batch<'_, E> {
+impl<E: aidb_engine::env::Env> super::Batch<'_, E> {
     /// Returns the number of changes that the undo logs hold.
     pub(in crate::command) fn changes_in_place(&self) -> usize {
         self.plan.work.in_place.len()
@@ -223,7 +224,7 @@ impl ElementIndex<'_> {
         visit: &mut dyn FnMut(&[u8]),
     ) {
         let Some(trees) = self.trees else { return };
-        locked(trees).read(from, &mut |tree| {
+        trees.0.read(from, &mut |tree| {
             let mut cursor = tree.cursor();
             if backward {
                 cursor.seek_below(to)
@@ -242,14 +243,14 @@ impl ElementIndex<'_> {
     pub(in crate::command) fn warm(&self, keys: &[impl AsRef<[u8]>]) {
         let Some(trees) = self.trees else { return };
         let [first, _, ..] = keys else { return };
-        locked(trees).read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
+        trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
     }
 
     /// Reads the tree that holds `key`, in the live store or in a snapshot.
     fn read_tree<R>(&self, key: &[u8], read: impl Fn(&Tree) -> Option<R>) -> Option<R> {
         let trees = self.store.in_memory()?.element_trees()?;
         let mut found = None;
-        locked(trees).read(key, &mut |tree| found = read(tree));
+        trees.0.read(key, &mut |tree| found = read(tree));
         found
     }
 }

@@ -52,10 +52,10 @@ use crate::command::model::slot::{SLOTS, slot};
 use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::command::store::ElementTrees;
 use crate::command::{CommandFn, Failure};
-use crate::env::Env;
-use crate::planted;
 use crate::replication::StreamPosition;
 use crate::resp::Encoder;
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -153,14 +153,12 @@ impl<'d, E: Env> Batch<'d, E> {
     }
 
     /// Returns whether a write command has run. Even one with no net effect depends on other clients' writes.
-    #[doc(hidden)]
     pub fn ran_write_command(&self) -> bool {
         self.plan.work.ran == CommandsRun::Write || self.changes() > 0
     }
 
     /// Returns whether the batch may have read a tracked write that is not synced yet. `reads_all` says whether it has
     /// run a command that lists or counts keys.
-    #[doc(hidden)]
     pub fn has_read_unsynced(&self, reads_all: impl FnOnce() -> bool) -> bool {
         let unsynced = &self.databases.unsynced;
         unsynced.has_any() && (unsynced.has_any_of(self.locks.keys.locks(false)) || reads_all())
@@ -186,7 +184,7 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Like [`execute`](Self::execute), but says why a command has to run again. Returns how to wait if a blocking
     /// command has found no data.
     #[inline]
-    pub(crate) fn try_execute(
+    pub fn try_execute(
         &mut self,
         db: usize,
         run: CommandFn,
@@ -265,7 +263,6 @@ impl<'d, E: Env> Batch<'d, E> {
     }
 
     /// Queues a message after those that earlier commands published.
-    #[doc(hidden)]
     pub fn publish(&mut self, message: Message) {
         self.plan.work.output.changes.publish(message);
     }
@@ -351,7 +348,6 @@ impl Plan {
     }
 
     /// Lists the database of each `FLUSHDB` in the last batch, with `None` for a `FLUSHALL`.
-    #[doc(hidden)]
     #[inline]
     pub fn flushes(&self) -> &[Option<usize>] {
         &self.work.output.flushes
@@ -363,7 +359,6 @@ impl Plan {
     }
 
     /// Lists the changes and the messages of the last batch, in the order of their commands.
-    #[doc(hidden)]
     pub fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
         self.work.output.changes.notices()
     }

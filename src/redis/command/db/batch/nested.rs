@@ -27,7 +27,7 @@ impl Ctx<'_> {
 
     /// Like [`call`](Self::call), but the caller must propagate any failure that has [stopped](Failure::stopped) the
     /// command.
-    pub(crate) fn try_call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    pub fn try_call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         admit_call(self, spec)?;
 
         let reply_start = out.len();
@@ -75,7 +75,6 @@ impl Ctx<'_> {
     }
 
     /// Compacts the undo log between nested calls. After this, the running command can only be rolled back in full.
-    #[doc(hidden)]
     pub fn compact_undo(&mut self) {
         self.work.compact_command(self.trees);
     }

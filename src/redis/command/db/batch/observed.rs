@@ -5,11 +5,11 @@
 #![expect(missing_docs, reason = "each field is the value of that name at the event")]
 
 use super::overlay::Refusal;
-use crate::base::{Error, Result};
 use crate::command::db::format::LAYOUT_KEY;
 use crate::command::db::{Batch, DatabaseSnapshot, Databases, Plan, State};
-use crate::env::Env;
 use crate::resp::Protocol;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
 
 /// A callback that runs on the thread that emits each event.
 pub(in crate::command::db) type Observer<E> = fn(&Databases<E>, Observed<'_>);

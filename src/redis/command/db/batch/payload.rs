@@ -2,7 +2,7 @@
 //!
 //! The private copy includes the bytes before the payload, so it can become the new record without being copied again.
 
-use crate::lsm::Value;
+use aidb_engine::lsm::Value;
 use std::ops::{Deref, Range};
 
 /// A copy-on-write record payload.

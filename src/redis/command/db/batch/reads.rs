@@ -5,7 +5,7 @@
 
 use crate::command::db::{Batch, Plan};
 use crate::command::registry::{REACHES, READONLY, Spec};
-use crate::env::Env;
+use aidb_engine::env::Env;
 
 /// The keys that a batch has read, if tracking is enabled.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@
 use super::Batch;
 use super::changes::Message;
 use super::overlay::CommandsRun;
-use crate::env::Env;
+use aidb_engine::env::Env;
 
 /// Produces the receipt for a blocked client, inside the batch that serves it.
 pub trait WaiterReceipt: Send + Sync {
@@ -20,26 +20,23 @@ pub trait WaiterReceipt: Send + Sync {
 
 impl<E: Env> Batch<'_, E> {
     /// Returns whether a write command has run and the batch has an effect that must not be repeated.
-    #[doc(hidden)]
     pub fn needs_receipt(&self) -> bool {
         self.plan.work.ran == CommandsRun::Write && (self.plan.work.changed || !self.plan.messages().is_empty())
     }
 
     /// Adds a receipt, which is stored even if the batch's changes cancel each other out.
-    #[doc(hidden)]
     pub fn put_receipt(&mut self, key: &[u8], value: &[u8]) {
         self.plan.work.writes.put(key, value);
         self.plan.work.changed = true;
     }
 
     /// Drops the batch's messages, because an earlier leader may have published them.
-    #[doc(hidden)]
     pub fn drop_messages(&mut self) {
         self.withhold_messages();
     }
 
     /// Like [`drop_messages`](Self::drop_messages), but returns them.
-    pub(crate) fn withhold_messages(&mut self) -> Vec<Message> {
+    pub fn withhold_messages(&mut self) -> Vec<Message> {
         self.plan.work.output.changes.take_messages()
     }
 }

@@ -16,14 +16,14 @@ use super::corrupt_record::remove_corrupt_record;
 use super::ctx::Ctx;
 use super::overlay::Memo;
 use super::payload::RecordPayload;
-use crate::base::Error;
-use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::damaged;
 use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX};
-use crate::lsm::Value;
-use crate::planted;
-use aidb_engine::internal::is_corrupt_blob;
+use aidb_engine::base::Error;
+use aidb_engine::base::hash::scatter;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::corruption::is_corrupt_blob;
+use aidb_engine::planted;
 
 /// The type of a replaced record, and the id and size of its elements.
 type OldElements = (Kind, (u64, u64));

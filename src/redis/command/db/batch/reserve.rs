@@ -129,7 +129,6 @@ impl CommandMemory<'_, '_> {
     }
 
     /// Returns whether `bytes` of elements would use at most half of the remaining budget.
-    #[cfg(feature = "json")]
     pub(in crate::command) fn can_spare(self, bytes: usize) -> bool {
         2 * bytes * self.ctx.work.working_set.element_copies as usize <= self.bytes_left()
     }

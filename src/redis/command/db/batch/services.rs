@@ -2,8 +2,6 @@
 //!
 //! This lets command code be compiled once for all environments. Snapshot readers have their own implementation.
 
-use crate::base::Result;
-use crate::base::memory_pool::MemoryPool;
 use crate::command::Failure;
 use crate::command::db::names::NameIndex;
 use crate::command::db::upkeep::last_use::LastUses;
@@ -12,7 +10,9 @@ use crate::command::model::format::Kind;
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::store::Readers;
-use crate::env::Env;
+use aidb_engine::base::Result;
+use aidb_engine::base::memory_pool::MemoryPool;
+use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

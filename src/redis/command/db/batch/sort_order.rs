@@ -96,7 +96,7 @@ impl RowOrder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::scatter;
+    use aidb_engine::base::hash::scatter;
 
     #[test]
     fn orders_match_a_stable_sort_of_the_fields() {

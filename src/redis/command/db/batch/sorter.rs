@@ -13,16 +13,16 @@
 
 use super::sort_order::RowOrder;
 use super::steps::{StepBudget, StepWriter};
-use crate::base::coding::{Decoder, put_slice, put_u64};
-use crate::base::memory_pool::Reservation;
 use crate::command::db::format::{copy_key, sort_block_key};
 use crate::command::db::{Ctx, damaged, records};
 use crate::command::model::failure::Stopped;
 use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
-use crate::lsm::{Value, WriteBatch};
 use crate::resp::Encoder;
+use aidb_engine::base::coding::{Decoder, put_slice, put_u64};
+use aidb_engine::base::memory_pool::Reservation;
+use aidb_engine::lsm::{Value, WriteBatch};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

@@ -21,9 +21,8 @@ use crate::command::db::format::copy_key;
 use crate::command::db::{Ctx, Use, records};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
-use crate::lsm::WriteBatch;
-use crate::planted;
-use aidb_engine::internal::WriteBatchExt;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::ops::ControlFlow;
 
 /// The size of a step, and of a reply chunk.
@@ -96,7 +95,7 @@ impl StepWriter<'_> {
         Ok(())
     }
 
-    fn write_in_parts(&self, writes: &mut WriteBatch) -> crate::base::Result<()> {
+    fn write_in_parts(&self, writes: &mut WriteBatch) -> aidb_engine::base::Result<()> {
         let operations_max = self.store.limit("cmd.step_operations", WRITE_OPERATIONS_MAX as u64) as usize;
         if writes.len() <= operations_max {
             return self.store.write(writes).map(drop);

@@ -8,20 +8,20 @@ use super::Batch;
 use super::ctx::Ctx;
 use super::overlay::Refusal;
 use super::rights::Rights;
-use crate::base::ErrorKind;
 use crate::command::Failure;
-use crate::env::Env;
+use aidb_engine::base::ErrorKind;
+use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 
 impl<E: Env> Batch<'_, E> {
     /// Returns the error that every write command gets in this batch.
-    pub(crate) fn write_refusal(&self) -> Option<Failure> {
+    pub fn write_refusal(&self) -> Option<Failure> {
         self.plan.work.refusal.failure()
     }
 
     /// Returns the error for commands that add data, if space was short when this batch began.
-    pub(crate) fn space_refusal(&self) -> Option<Failure> {
+    pub fn space_refusal(&self) -> Option<Failure> {
         match self.plan.work.refusal {
             Refusal::LacksSpace(shortage) | Refusal::LacksSpaceForScripts(shortage) => Some(shortage.failure()),
             _ => None,
@@ -29,29 +29,29 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Replaces the permissions that later scripts and `SORT` must respect.
-    pub(crate) fn set_rights(&mut self, rights: Arc<dyn Rights>) {
+    pub fn set_rights(&mut self, rights: Arc<dyn Rights>) {
         self.plan.rights = Some(rights);
     }
 
     /// Passes `pinned` to the handlers of all later commands of this plan.
-    pub(crate) fn pin(&mut self, pinned: Arc<dyn Any + Send + Sync>) {
+    pub fn pin(&mut self, pinned: Arc<dyn Any + Send + Sync>) {
         self.plan.work.pinned = Some(pinned);
     }
 
     /// Returns the error text if a command has been interrupted, even one whose error a script has caught.
-    pub(crate) fn interruption(&self) -> Option<&'static str> {
+    pub fn interruption(&self) -> Option<&'static str> {
         self.plan.work.interruption
     }
 }
 
 impl Ctx<'_> {
     /// Returns what the layer above has [pinned](Batch::pin).
-    pub(crate) fn pinned(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+    pub fn pinned(&self) -> Option<Arc<dyn Any + Send + Sync>> {
         self.work.pinned.clone()
     }
 
     /// Records that the running command was interrupted.
-    pub(crate) fn interrupt(&mut self, text: &'static str) {
+    pub fn interrupt(&mut self, text: &'static str) {
         self.work.interruption = Some(text);
     }
 

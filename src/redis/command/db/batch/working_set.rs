@@ -11,13 +11,13 @@
 
 use super::Batch;
 use super::overlay::BatchOverlay;
-use crate::base::{Error, Result};
 use crate::command::db::{Ctx, Plan};
 use crate::command::model::failure::Stopped;
 use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::command::registry::{DENYOOM, Spec, WRITE};
 use crate::command::{Failure, Outcome};
-use crate::env::Env;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -232,13 +232,12 @@ impl Ctx<'_> {
     ///
     /// # Errors
     /// Returns [`Failure::Unlocked`] if the pool is short of memory. The script must end with that failure.
-    #[doc(hidden)]
     pub fn resize_script_memory(&mut self, before: usize, now: usize) -> Outcome {
         self.reserve_script_memory(before, now).map_err(|failure| self.work.working_set.to_unlocked(failure))
     }
 
     /// Like [`resize_script_memory`](Self::resize_script_memory), but fails with [`Stopped::Memory`].
-    pub(crate) fn reserve_script_memory(&mut self, before: usize, now: usize) -> Outcome {
+    pub fn reserve_script_memory(&mut self, before: usize, now: usize) -> Outcome {
         let set = &mut self.work.working_set;
         set.other_bytes = set.other_bytes + now - before;
         set.settled_bytes = set.settled_bytes + now - before;
@@ -246,7 +245,6 @@ impl Ctx<'_> {
     }
 
     /// Returns the client's share of the pool, if the running command can be repeated after a shortage.
-    #[doc(hidden)]
     pub fn request_memory(&self) -> Option<&RequestMemory> {
         self.work.working_set.repeatable().map(Arc::as_ref)
     }
@@ -254,7 +252,6 @@ impl Ctx<'_> {
 
 impl<E: Env> Batch<'_, E> {
     /// Lets the remaining commands exceed the pool's limits, because the batch can no longer be repeated.
-    #[doc(hidden)]
     pub fn force_memory(&mut self) {
         self.plan.work.working_set.is_forced = true;
     }
@@ -263,7 +260,6 @@ impl<E: Env> Batch<'_, E> {
 impl Plan {
     /// Creates a plan whose batches are charged to `memory`, with `copies` of each change. After
     /// [`Executed::Unlocked`](super::Executed::Unlocked), the caller must check [`lacks_memory`](Self::lacks_memory).
-    #[doc(hidden)]
     pub fn charged_to(memory: Arc<RequestMemory>, copies: usize) -> Plan {
         let mut plan = Plan::new();
         plan.work.working_set = WorkingSet { memory: Some(memory), copies, ..WorkingSet::default() };
@@ -271,21 +267,18 @@ impl Plan {
     }
 
     /// Changes how many copies of each change are charged.
-    #[doc(hidden)]
     #[inline]
     pub fn set_copies(&mut self, copies: usize) {
         self.work.working_set.copies = copies;
     }
 
     /// Returns whether the last command was rolled back because the pool is short of memory.
-    #[doc(hidden)]
     pub fn lacks_memory(&self) -> bool {
         let set = &self.work.working_set;
         !set.is_forced && set.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }
 
     /// Returns the size of the last batch's changes, which the plan keeps until its next batch.
-    #[doc(hidden)]
     #[inline]
     pub fn retained_bytes(&self) -> usize {
         self.work.changed_bytes()

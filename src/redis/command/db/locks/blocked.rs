@@ -14,7 +14,6 @@
 //! `cmd_leaver_served`. **Checked by** `an_element_passes_through_a_chain_of_moves_at_once`.
 
 use super::waiters::{WaiterPlace, WaitingLine};
-use crate::command::db::EmptyReply;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::changes::Class;
 use crate::command::db::batch::dispatch::run_command;
@@ -22,13 +21,13 @@ use crate::command::db::batch::observed::{Observed, ObservedCommand};
 use crate::command::db::batch::output::BatchOutput;
 use crate::command::db::batch::receipts::WaiterReceipt;
 use crate::command::db::batch::rights::Rights;
-use crate::command::db::{Ctx, Databases};
+use crate::command::db::{Ctx, Databases, EmptyReply};
 use crate::command::model::format::key_hash;
 use crate::command::registry::{Keys, READONLY, Spec};
 use crate::command::{CommandFn, Failure};
-use crate::env::{Env, Mutex};
-use crate::planted;
 use crate::resp::{Encoder, Protocol, ReplyStream};
+use aidb_engine::env::{Env, Mutex};
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -122,20 +121,17 @@ pub struct BlockedClient<E: Env> {
 
 impl<E: Env> BlockedClient<E> {
     /// Sets the receipt to store when the client is served. Must be called before the batch that blocked it ends.
-    #[doc(hidden)]
     pub fn set_receipt(&self, receipt: Box<dyn WaiterReceipt>) {
         assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
     }
 
     /// Lets a large reply be streamed. The callback may then receive only its start, and must pass that to
     /// [`write_reply`](Self::write_reply). Must be called before the blocking batch ends.
-    #[doc(hidden)]
     pub fn allow_streaming(&self) {
         self.may_stream.store(true, Ordering::Relaxed);
     }
 
     /// Appends the delivered `reply` to `out`, along with its deferred parts.
-    #[doc(hidden)]
     pub fn write_reply(&self, reply: &[u8], out: &mut Encoder) {
         match self.stream.get().and_then(|stream| stream.lock().take()) {
             Some(mut stream) => out.put_back(&mut stream, 0..reply.len()),
@@ -144,19 +140,16 @@ impl<E: Env> BlockedClient<E> {
     }
 
     /// Returns the request with its [replaced arguments](BlockOptions::args).
-    #[doc(hidden)]
     pub fn args(&self) -> &[Vec<u8>] {
         &self.args
     }
 
     /// Returns when the client must unblock and retry, if data can become available merely because time passes.
-    #[doc(hidden)]
     pub fn retry_after(&self) -> Option<Duration> {
         self.retry_ms.map(Duration::from_millis)
     }
 
     /// Lists the keys of a served read if the serving batch subsequently changed one of them.
-    #[doc(hidden)]
     pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys: &[usize] = if self.is_outdated.load(Ordering::Relaxed) { &self.keys } else { &[] };
         keys.iter().map(|at| &self.args[*at][..])

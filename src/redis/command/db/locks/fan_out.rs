@@ -7,10 +7,10 @@
 //! **Invariant:** a shared reply is charged once, until its last receiver has sent it. **Checked by**
 //! `blocked_readers_share_one_copy_of_a_large_entry`.
 
-use crate::base::memory_pool::{MemoryPool, Reservation};
 use crate::command::model::request_memory::is_exhausted;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

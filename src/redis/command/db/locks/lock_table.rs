@@ -28,8 +28,8 @@
 
 use crate::command::model::format::key_hash;
 use crate::command::model::slot::SLOTS;
-use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
-use aidb_engine::internal::prefetch;
+use aidb_engine::base::prefetch::prefetch;
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -479,7 +479,7 @@ impl<E: Env> LockTable<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
     use proptest::prelude::*;
 
     fn conflict(first: &[Claim], second: &[Claim]) -> bool {

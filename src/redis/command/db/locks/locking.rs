@@ -25,8 +25,8 @@ use crate::command::db::{Batch, Plan, State, only_reads};
 use crate::command::model::format::key_hash;
 use crate::command::registry::{EXCLUSIVE, REACHES, Spec};
 use crate::command::store::Store;
-use crate::env::{Env, RwLock};
-use crate::planted;
+use aidb_engine::env::{Env, RwLock};
+use aidb_engine::planted;
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -390,7 +390,6 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
 /// front.
 ///
 /// The task must then [`redeem`](crate::command::Databases::redeem) or drop it before it waits for anything else.
-#[doc(hidden)]
 pub struct Ticket<E: Env> {
     table: Arc<LockTable<E>>,
     locks: LockSet,
@@ -568,7 +567,6 @@ impl<E: Env> LockManager<E> {
 impl<E: Env> Batch<'_, E> {
     /// Sets the timestamp for subsequent commands. `now_us` returns Unix time in microseconds. If `may_reach` is set,
     /// the commands may access undeclared keys.
-    #[doc(hidden)]
     #[inline]
     pub fn read_clock(&mut self, may_reach: bool, now_us: &dyn Fn() -> u64) {
         // Start listening before reading the clock, so that no later release is missed.

@@ -8,12 +8,12 @@
 //! hash the missing keys themselves. **No checker:** a command cannot distinguish a planned key from a locked one. A
 //! violation shows only through its effects, in `sessions_on_many_threads_lose_no_update`.
 
-use crate::base::coding::get_u64;
 use crate::command::db::batch::changed_records::Key;
 use crate::command::db::batch::ctx::epoch_of;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
 use crate::command::db::{Batch, ElementIndex, records};
-use crate::env::Env;
+use aidb_engine::base::coding::get_u64;
+use aidb_engine::env::Env;
 use std::ops::Range;
 
 /// Prefetching does not pay off below `KEYS_MIN` keys. Above `KEYS_MAX`, they evict each other from the CPU cache.
@@ -161,7 +161,6 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Prefetches the planned keys of database `db` into the CPU cache, without changing any data.
-    #[doc(hidden)]
     pub fn warm(&mut self, db: usize) {
         if self.plan.work.locks.planned.keys.len() < KEYS_MIN {
             return;

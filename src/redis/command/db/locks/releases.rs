@@ -11,9 +11,9 @@
 //! used.
 
 use super::lock_table::{Claim, LockId};
-use crate::base::hash::Set;
 use crate::command::model::slot::SLOTS;
-use crate::env::{Env, Mutex};
+use aidb_engine::base::hash::Set;
+use aidb_engine::env::{Env, Mutex};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -119,7 +119,7 @@ impl<E: Env> Drop for Listener<'_, E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     #[test]
     fn a_listener_knows_exactly_the_later_releases() {

@@ -5,7 +5,7 @@
 //! clients are served in arrival order.
 
 use super::blocked::BlockedClient;
-use crate::env::Env;
+use aidb_engine::env::Env;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;

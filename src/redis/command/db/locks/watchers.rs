@@ -11,13 +11,13 @@
 
 use super::lock_table::{LockId, lock_of_key};
 use super::waiters::Waiters;
-use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::Observed;
 use crate::command::db::{Class, Common};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -259,7 +259,6 @@ impl<E: Env> KeyWatchers<E> {
 impl<E: Env> Batch<'_, E> {
     /// Like [`Databases::watch`](crate::command::Databases::watch), for a planned key. Watching must not delete an
     /// expired key, so the caller drops the batch.
-    #[doc(hidden)]
     pub fn watch(&mut self, db: usize, key: &[u8], watch: &Arc<WatchFlag>) -> Result<WatchedKey> {
         self.begin_command();
         let header = match self.ctx(db).header(key) {

@@ -5,7 +5,6 @@
 //! crash.
 
 use super::{BuildPoint, NameIndexState, RecordKeys, delete_all, is_stored, put_progress};
-use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::batch::keys::{record_range, scan_end};
 use crate::command::db::features::Feature;
@@ -13,20 +12,21 @@ use crate::command::db::format::put_name_key;
 use crate::command::db::{Databases, Plan, damaged};
 use crate::command::model::format::{POSITION_END, RECORD_PREFIX_BYTES, key_hash, parse_record_key};
 use crate::command::store::Store;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
 
 /// Limits on one step, during which writes to its keys wait.
 const STEP_KEYS_MAX: u64 = 256;
 const STEP_BYTES_MAX: usize = 64 << 10;
 
 impl<E: Env> Databases<E> {
-    pub(crate) fn name_index_state(&self) -> NameIndexState {
+    pub fn name_index_state(&self) -> NameIndexState {
         self.names.state()
     }
 
     /// Estimates the percentage of keys that the build has passed.
-    pub(crate) fn name_index_percent(&self) -> u64 {
+    pub fn name_index_percent(&self) -> u64 {
         let point = match self.names.state() {
             NameIndexState::Off | NameIndexState::Invalid => return 0,
             NameIndexState::Ready => return 100,
@@ -49,7 +49,7 @@ impl<E: Env> Databases<E> {
 
     /// Creates an empty index for [`build_name_index`](Self::build_name_index) to fill. The caller must have checked
     /// that the store is not part of a cluster, and that `compatible-with` allows the index.
-    pub(crate) fn create_name_index(&self) -> Result<()> {
+    pub fn create_name_index(&self) -> Result<()> {
         self.store.require(Feature::NAME_INDEX.need())?;
 
         // A repair may have lost an earlier index's state but not its entries. Look first, because a range tombstone
@@ -63,7 +63,7 @@ impl<E: Env> Databases<E> {
     }
 
     /// Deletes the index, after which releases that lack it can open the store again. The caller must sync.
-    pub(crate) fn remove_name_index(&self) -> Result<()> {
+    pub fn remove_name_index(&self) -> Result<()> {
         let mut writes = WriteBatch::new();
         delete_all(&mut writes);
         self.switch_name_index(&mut writes, NameIndexState::Off)
@@ -71,13 +71,13 @@ impl<E: Env> Databases<E> {
 
     /// Stops using and maintaining the index. This is not stored, so the caller must repeat it after every restart
     /// until the index is removed.
-    pub(crate) fn invalidate_name_index(&self) {
+    pub fn invalidate_name_index(&self) {
         let _exclusive_lock = self.locks.lock_exclusive();
         self.names.set_state(NameIndexState::Invalid);
     }
 
     /// Frees the memory of abandoned scans.
-    pub(crate) fn forget_idle_scans(&self, now_ms: u64) {
+    pub fn forget_idle_scans(&self, now_ms: u64) {
         self.names.filters.remove_idle(now_ms);
     }
 
@@ -89,7 +89,7 @@ impl<E: Env> Databases<E> {
     }
 
     /// Runs one step of the build, if there is one in progress.
-    pub(crate) fn build_name_index(&self) -> Result<()> {
+    pub fn build_name_index(&self) -> Result<()> {
         let layout = self.locks.layout();
         let NameIndexState::Building(point) = self.names.state() else { return Ok(()) };
         let remaining = layout.dbs.iter().filter(|db| db.epoch >= point.epoch && db.counts().0 > 0);

@@ -1,11 +1,11 @@
 //! Compares the name index with the records, for [`Databases::check`](crate::command::Databases::check).
 
 use super::{BuildPoint, NameIndex, NameIndexState};
-use crate::base::Result;
 use crate::command::db::format::{Layout, NAME_KEYS, parse_name_key, put_name_key};
 use crate::command::db::{Report, records};
 use crate::command::model::format::Zone;
 use crate::command::store::Store;
+use aidb_engine::base::Result;
 
 /// Reports entries without a record, and records that lack their entry. No batch may be running.
 pub(in crate::command::db) fn check(

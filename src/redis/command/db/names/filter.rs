@@ -10,12 +10,12 @@
 //! **Limits:** 32 filters, whose bitmaps take up to 8 MiB each and together a quarter of the memory pool's shared limit.
 
 use super::RecordKeys;
-use crate::base::Result;
-use crate::base::memory_pool::{MemoryPool, Reservation};
 use crate::command::db::batch::keys::record_range;
 use crate::command::model::format::RECORD_PREFIX_BYTES;
 use crate::command::model::glob;
 use crate::command::store::{Store, Walk};
+use aidb_engine::base::Result;
+use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! [`ListedWalk`]: presents names from the index as if they were a database's only records, in position order.
 
-use crate::base::Result;
 use crate::command::db::damaged;
 use crate::command::model::format::{Kind, put_record_key};
 use crate::command::store::{Store, Walk};
-use crate::lsm::Value;
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::Result;
+use aidb_engine::base::sort::SharedSort;
+use aidb_engine::lsm::Value;
 use std::ops::Range;
 use std::sync::Arc;
 

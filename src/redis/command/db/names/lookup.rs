@@ -13,14 +13,14 @@
 use super::filter::{FilterProgress, FilteredWalk, PositionFilter};
 use super::listing::ListedWalk;
 use super::{NameIndex, NameIndexState, RecordKeys};
-use crate::base::Result;
-use crate::base::memory_pool::{MemoryPool, Reservation};
 use crate::command::Failure;
 use crate::command::db::format::{name_range, parse_name_key};
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self as records, POSITION_END, USER_KEY_BYTES_MAX, Zone};
 use crate::command::model::glob;
 use crate::command::store::{Store, Walk};
+use aidb_engine::base::Result;
+use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 

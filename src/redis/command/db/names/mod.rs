@@ -27,9 +27,9 @@ pub(super) use listing::RecordKeys;
 
 use super::features::Feature;
 use super::format::{self, NAME_KEYS};
-use crate::base::Result;
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 use filter::PositionFilters;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,13 +10,13 @@
 //! so before its own first write. **Checked by** `a_stream_continues_only_if_it_has_every_write`.
 
 use super::raft_log::{StreamChange, put_position};
-use crate::base::Result;
-use crate::base::coding::{Decoder, put_u64};
+use crate::command::db::ClusterTerm;
 use crate::command::store::Store;
-use crate::internal::ClusterTerm;
-use crate::lsm::WriteBatch;
 use crate::replication::position::{CLUSTER_HISTORY_KEY, CLUSTER_POSITION_KEY};
 use crate::replication::{History, ReplicationId, StreamPosition};
+use aidb_engine::base::Result;
+use aidb_engine::base::coding::{Decoder, put_u64};
+use aidb_engine::lsm::WriteBatch;
 
 /// Reads and writes the stream records of a cluster.
 pub struct ClusterStream {
@@ -81,7 +81,7 @@ fn read_records(store: &dyn Store) -> Result<Option<(ClusterTerm, StreamPosition
 }
 
 /// Returns the offset up to which `store` contains the writes of stream `id`, or 0 if it does not know that stream.
-pub(crate) fn stored_offset(store: &dyn Store, id: ReplicationId) -> Result<u64> {
+pub fn stored_offset(store: &dyn Store, id: ReplicationId) -> Result<u64> {
     let Some((_, position, history)) = read_records(store)? else { return Ok(0) };
     if history.id == id {
         return Ok(position.offset);

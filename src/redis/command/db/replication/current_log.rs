@@ -4,12 +4,12 @@
 //! `change`.
 
 use super::logged::Logged;
-use crate::base::Result;
 use crate::command::db::locks::locking::{Access, KeyLocks};
-use crate::env::{Env, RwLock};
 use crate::persistence::append_only::CommandLog;
-use crate::planted;
 use crate::replication::{Annotation, StreamPosition};
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, RwLock};
+use aidb_engine::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

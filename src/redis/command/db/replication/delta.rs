@@ -15,7 +15,7 @@
 //!
 //! **Invariant:** decoding returns the encoded bytes. **Checked by** `deltas_round_trip`.
 
-use crate::base::coding::{Decoder, get_u64, put_slice, put_varint};
+use aidb_engine::base::coding::{Decoder, get_u64, put_slice, put_varint};
 
 const ANCHOR_BYTES: usize = 16;
 /// Shorter matches save too little. This is also the offset of a source's first anchor, past any header.

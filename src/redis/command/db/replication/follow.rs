@@ -24,7 +24,6 @@
 //! `blocked_readers_see_whole_transactions`.
 
 use super::functions::put_functions;
-use crate::base::{Error, Result};
 use crate::command::CommandFn;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
@@ -34,12 +33,12 @@ use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
 use crate::command::model::request_memory::RequestMemory;
 use crate::command::registry::Spec;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::replication::StreamPosition;
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::internal::ErrorExt;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::any::Any;
 use std::ops::Range;
 use std::path::Path;
@@ -68,7 +67,7 @@ pub(crate) type AwaitMemory = Box<dyn Fn(&Arc<RequestMemory>, usize) -> Option<B
 impl<E: Env> Databases<E> {
     /// Sets how a replicated batch waits for memory, and how many `copies` of its changes the store needs. Only the
     /// first call has an effect.
-    pub(crate) fn set_await_memory(&self, wait: AwaitMemory, copies: usize) {
+    pub fn set_await_memory(&self, wait: AwaitMemory, copies: usize) {
         let _ = self.common.await_memory.set((wait, copies));
     }
 }
@@ -84,13 +83,11 @@ pub struct Diverged {
 
 impl Diverged {
     /// Returns whether the batch failed because it did not fit in memory.
-    #[doc(hidden)]
     pub fn lacks_memory(&self) -> bool {
         self.error == LACKS_MEMORY
     }
 
     /// Returns whether the data has diverged from the master's. If not, this server cannot apply the command at all.
-    #[doc(hidden)]
     pub fn is_of_data(&self) -> bool {
         FailureKind::of(&self.error) == FailureKind::Data
     }

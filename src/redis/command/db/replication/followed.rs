@@ -3,11 +3,11 @@
 //! The record is stored with the group's data, so every later leader has it. Its format is in
 //! [`position`](crate::replication::position). The server decides from it whether a full resync may replace the data.
 
-use crate::base::Result;
-use crate::base::coding::{Decoder, put_u64};
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
 use crate::replication::position::{FOLLOWED_KEY, ORDER_KEY, decode_order};
+use aidb_engine::base::Result;
+use aidb_engine::base::coding::{Decoder, put_u64};
+use aidb_engine::lsm::WriteBatch;
 
 const VERSION: u8 = 1;
 

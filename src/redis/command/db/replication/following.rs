@@ -15,13 +15,13 @@
 use super::followed::{Followed, last_order};
 use super::propagator::Propagator;
 use super::stream_records::{put_records, stream_history, stream_state};
-use crate::base::Result;
 use crate::command::db::locks::locking::LockManager;
 use crate::command::store::Store;
-use crate::env::{Env, Mutex, MutexGuard};
-use crate::lsm::WriteBatch;
 use crate::replication::position::{ORDER_KEY, encode_order};
 use crate::replication::{History, ReplicationId};
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, Mutex, MutexGuard};
+use aidb_engine::lsm::WriteBatch;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,8 +1,8 @@
 //! Stores function libraries received from a log, a file or a master.
 
 use crate::command::db::format::{encode_library, function_key, function_keys};
-use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
+use aidb_engine::lsm::WriteBatch;
 
 /// Adds the effect of a `FUNCTION` request to `writes`. The resulting writes are idempotent.
 ///

@@ -11,7 +11,6 @@
 //! epochs again, so a load in progress stops writing.
 
 use super::stream_records::put_records;
-use crate::base::{Error, Result};
 use crate::command::db::batch::changed_records::Delta;
 use crate::command::db::batch::commit::collect;
 use crate::command::db::batch::observed::Observed;
@@ -22,10 +21,11 @@ use crate::command::db::names::{self, BuildPoint, NameIndexState};
 use crate::command::db::upkeep::leftovers::write_in_opening;
 use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State};
 use crate::command::model::eviction::Uses;
-use crate::env::Env;
-use crate::lsm::WriteBatch;
-use crate::planted;
 use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -18,10 +18,10 @@
 
 use crate::command::db::batch::overlay::Refusal;
 use crate::command::db::{Batch, Ctx};
-use crate::env::Env;
 use crate::persistence::append_only::LoggedCommand;
 use crate::persistence::append_only::format::put_command;
 use crate::replication::{ReplicationId, StreamCommand, StreamPosition};
+use aidb_engine::env::Env;
 use std::ops::Range;
 
 #[derive(Debug)]
@@ -127,7 +127,6 @@ impl<'c> Ctx<'c> {
     }
 
     /// Returns whether write commands are rejected for lack of replicas.
-    #[doc(hidden)]
     pub fn lacks_replicas(&self) -> bool {
         self.work.refusal == Refusal::LacksReplicas
     }

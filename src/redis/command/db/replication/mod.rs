@@ -13,17 +13,17 @@
 //! | [`Loading`](loading::Loading) | databases that will replace the current ones |
 //! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 
-pub(crate) mod cluster_stream;
+pub mod cluster_stream;
 pub(super) mod current_log;
 mod delta;
 pub(super) mod follow;
-pub(crate) mod followed;
+pub mod followed;
 pub(super) mod following;
 pub(super) mod functions;
 pub(super) mod loading;
 pub(super) mod logged;
 pub(super) mod propagator;
-pub(crate) mod raft_log;
+pub mod raft_log;
 pub(super) mod snapshot;
 mod source;
 pub(super) mod stream_records;

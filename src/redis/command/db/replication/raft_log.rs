@@ -19,11 +19,11 @@
 //! **Limits:** a batch of more than 100 MiB gets no record, because that could exceed the cluster's limit on writes.
 
 use super::delta;
-use crate::base::coding::{Decoder, put_varint};
-use crate::base::key::ValueKind;
-use crate::lsm::WriteBatch;
 use crate::replication::position::CLUSTER_POSITION_KEY;
 use crate::replication::{History, ReplicationId, StreamPosition};
+use aidb_engine::base::coding::{Decoder, put_varint};
+use aidb_engine::base::key::ValueKind;
+use aidb_engine::lsm::WriteBatch;
 use std::ops::Range;
 
 const CONTINUES: u8 = 2;

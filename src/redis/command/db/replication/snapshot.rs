@@ -4,8 +4,6 @@
 //! Any changes, such as removing expired fields, are discarded before the next key.
 
 use super::stream_records::stream_state;
-use crate::base::Result;
-use crate::base::release::Release;
 use crate::command::Outcome;
 use crate::command::db::batch::overlay::BatchOverlay;
 use crate::command::db::batch::services::BatchServices;
@@ -17,9 +15,11 @@ use crate::command::model::eviction::Uses;
 use crate::command::model::format::Zone;
 use crate::command::model::limits::Limits;
 use crate::command::store::{EngineSlice, Readers, Store};
-use crate::env::Env;
 use crate::replication::{History, StreamPosition};
-use aidb_engine::internal::ExportGuard;
+use aidb_engine::base::Result;
+use aidb_engine::base::export_guard::ExportGuard;
+use aidb_engine::base::release::Release;
+use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -187,7 +187,6 @@ impl DatabaseSnapshot {
     }
 
     /// Visits one key of database `db`, which need not exist.
-    #[doc(hidden)]
     pub fn look(&self, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
         self.look_with(&mut BatchOverlay::default(), db, key, visit)
     }

@@ -40,7 +40,6 @@ impl CommandSource<'_, '_> {
     }
 
     /// Returns whether the running command comes from a log or stream known to be written by Redis 8 or later.
-    #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON has such rules"))]
     pub(in crate::command) fn is_from_redis_8(&self) -> Result<bool, Failure> {
         if self.ctx.work.replays_redis_8 {
             return Ok(true);

@@ -1,11 +1,11 @@
 //! Reads and writes the two records that tie the data to a replication stream: its position, and the history of the
 //! stream.
 
-use crate::base::Result;
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
 use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
 use crate::replication::{History, StreamPosition};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 
 /// Reads the replication history, which includes the master's address.
 pub(in crate::command::db) fn stream_history(store: &dyn Store) -> Result<Option<History>> {

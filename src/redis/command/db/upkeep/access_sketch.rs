@@ -7,8 +7,8 @@
 //! Collisions only make cold keys look warmer. With far more keys than cells, hot keys are therefore still protected,
 //! while the order among cold ones approaches random. Racing updates may lose an access, which is harmless.
 
-use crate::base::hash::scatter;
 use crate::command::model::eviction::{Frequency, Uses};
+use aidb_engine::base::hash::scatter;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Timestamp resolution. Seconds would be too coarse for a small cache under load. Timestamps wrap after two years.

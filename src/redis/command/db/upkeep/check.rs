@@ -1,11 +1,11 @@
 //! Consistency checks for tests and tools: verifies counters, expiry indexes, elements and layout against the records.
 
 use super::leftovers::copy_markers;
-use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, parse_copy_key};
 use crate::command::db::{Databases, Db, Report, StoredValue, names, orphaned_epochs, read_counts, records};
 use crate::command::model::format::{Header, Zone};
-use crate::env::Env;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use std::collections::BTreeSet;
 
 /// Expected expiry index entries: zone, milliseconds, position, key.
@@ -32,7 +32,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
         violations.push(format!("stale cached record at {raw:?}"));
     }
 
-    let open_logs = databases.element_trees().map_or(0, |trees| aidb_store::internal::locked(trees).open_logs());
+    let open_logs = databases.element_trees().map_or(0, |trees| trees.0.open_logs());
     if open_logs > 0 {
         violations.push(format!("{open_logs} undo logs have outlived their batches"));
     }

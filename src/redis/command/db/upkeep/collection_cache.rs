@@ -11,9 +11,9 @@
 //! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most
 //! recently used companion of each may be larger.
 
-use crate::base::hash::Map;
 use crate::command::store::Store;
-use crate::env::{Env, Mutex};
+use aidb_engine::base::hash::Map;
+use aidb_engine::env::{Env, Mutex};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -218,7 +218,7 @@ impl<E: Env> CollectionCache<E> {
 mod tests {
     use super::*;
     use crate::command::store::MemoryStore;
-    use crate::env::StdEnv;
+    use aidb_engine::env::StdEnv;
 
     #[derive(Debug)]
     struct Pages(usize);

@@ -12,16 +12,17 @@
 
 use super::lost_keys::{LostKey, LostKeys};
 use super::surviving::Surviving;
-use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::locks::locking::Scope;
 use crate::command::db::replication::stream_records::put_records;
 use crate::command::db::{Context, Ctx, Databases, Plan, damaged, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
-use crate::env::Env;
 use crate::replication::ReplicationId;
-use aidb_engine::internal::{TableLosses, is_corrupt_blob};
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::lsm::corruption::is_corrupt_blob;
+use aidb_engine::lsm::table_losses::TableLosses;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// An I/O error, or corruption in a table that `losses` does not account for.
-    pub(crate) fn corrupt_keys(&self, losses: Option<&TableLosses<E>>) -> Result<Vec<LostKey>> {
+    pub fn corrupt_keys(&self, losses: Option<&TableLosses<E>>) -> Result<Vec<LostKey>> {
         let state = self.locks.layout();
         let epochs = state.layout().epochs;
         let mut store = self.store.freeze()?;
@@ -57,7 +58,7 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// Fails on a storage error, or if these databases follow a master. Nothing has changed then.
-    pub(crate) fn discard_lost_keys(
+    pub fn discard_lost_keys(
         &self,
         losses: &TableLosses<E>,
         id: ReplicationId,
@@ -104,7 +105,7 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// Fails on a storage error, or if these databases follow a master.
-    pub(crate) fn discard_if_corrupt(
+    pub fn discard_if_corrupt(
         &self,
         db: usize,
         key: &[u8],

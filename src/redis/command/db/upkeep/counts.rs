@@ -6,12 +6,12 @@
 //! **Invariant:** a batch holds its stripe during its write, so the store gets each stripe's values in order.
 //! **Tripped by** `cmd_count_outside_stripe`.
 
-use crate::base::Result;
 use crate::command::db::batch::changed_records::Delta;
 use crate::command::db::{damaged, format};
 use crate::command::store::{Position, Store};
-use crate::env::{Env, Mutex, MutexGuard};
-use crate::lsm::WriteBatch;
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, Mutex, MutexGuard};
+use aidb_engine::lsm::WriteBatch;
 
 /// The most stripes that the format allows. Stripes beyond `STRIPES_USED` keep their stored values.
 const STRIPES_MAX: u16 = 4096;

@@ -4,13 +4,13 @@
 //! complete before any number beyond the old bound is used. Because the store recovers a prefix of its writes, the
 //! recovered bound covers every batch that survives a crash.
 
-use crate::base::Result;
 use crate::command::db::damaged;
 use crate::command::db::format::{IDS_KEY, decode_bound, encode_bound};
 use crate::command::store::Store;
-use crate::env::{Env, Mutex};
-use crate::lsm::WriteBatch;
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::env::{Env, Mutex};
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::planted;
 use std::sync::Arc;
 
 /// How many ids are reserved each time the bound is raised.

@@ -6,14 +6,13 @@
 //! test reopens the databases during an unfinished load.
 //! `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers the case without a reopen.
 
-use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::batch::commit::delete_epoch;
 use crate::command::db::format::{copy_keys, parse_copy_key};
 use crate::command::db::{Databases, Plan, damaged, records};
 use crate::command::store::Store;
-use crate::env::{Env, Mutex};
-use crate::lsm::WriteBatch;
-use aidb_engine::internal::logging;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Env, Mutex};
+use aidb_engine::lsm::WriteBatch;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// An epoch left behind by an unfinished load.

@@ -12,14 +12,14 @@
 
 use super::surviving::Surviving;
 use super::{StoredValue, UpkeepOf};
-use crate::base::Result;
 use crate::command::db::batch::changed_records::Delta;
 use crate::command::db::format::{copy_key, name_range, parse_name_key, put_name_key};
 use crate::command::db::{damaged, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
-use aidb_engine::internal::{ErrorExt, is_corrupt_blob};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
+use aidb_engine::lsm::corruption::is_corrupt_blob;
 use std::collections::BTreeSet;
 
 const REMEDY_SYSTEM_KEYS: &str = "CORRUPTION cannot handle this block, because it held the server's own metadata";

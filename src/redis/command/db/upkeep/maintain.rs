@@ -8,13 +8,13 @@
 //! **Invariant:** corruption keeps no readable key from expiring. **Checked by** `expiry_steps_over_a_corrupt_block`.
 
 use super::readable::visit_readable;
-use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::{Batch, Context, Databases, Plan, records};
 use crate::command::model::format::Zone;
 use crate::command::store::Store;
-use crate::env::Env;
-use crate::planted;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::Env;
+use aidb_engine::planted;
 use std::ops::ControlFlow;
 
 /// The expiry indexes for keys and for hash fields.

@@ -22,8 +22,6 @@
 
 use super::readable::visit_readable;
 use super::uses::UseTracker;
-use crate::base::hash::scatter;
-use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::ctx::Ctx;
@@ -33,8 +31,10 @@ use crate::command::model::eviction::{By, MaxMemory, Policy, Uses};
 use crate::command::model::format::{Header, Zone};
 use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::{InMemory, Store};
-use crate::env::{Env, Mutex};
-use crate::planted;
+use aidb_engine::base::hash::scatter;
+use aidb_engine::base::{Error, Result};
+use aidb_engine::env::{Env, Mutex};
+use aidb_engine::planted;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

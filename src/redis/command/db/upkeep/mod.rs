@@ -22,10 +22,10 @@ pub(super) mod uses;
 
 use super::features::Feature;
 use super::{Companion, Ctx, RecordPayload};
-use crate::base::Result;
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Header, Kind, element_range};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
+use aidb_engine::base::Result;
 use std::any::Any;
 
 pub(super) type UpkeepOf = fn(Kind) -> &'static Upkeep;

@@ -6,9 +6,9 @@
 //! **Limits:** positions are told apart by the 16 bytes after the epoch. Readable keys between two corrupt blocks may
 //! be passed over too.
 
-use crate::base::{Error, Result};
 use crate::command::model::format::{coordinate_of, key_at_coordinate};
 use crate::command::store::Store;
+use aidb_engine::base::{Error, Result};
 use std::ops::ControlFlow;
 
 /// Each seek past corruption goes this many times as far as the one before.

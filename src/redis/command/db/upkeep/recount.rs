@@ -1,14 +1,14 @@
 //! [`recount`]: rebuilds the stored key counts after an engine repair has lost records or counts.
 
-use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
 use crate::command::db::replication::stream_records::stream_history;
 use crate::command::db::{names, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
-use crate::lsm::WriteBatch;
 use crate::replication::position::HISTORY_KEY;
 use crate::replication::{History, ReplicationId};
+use aidb_engine::base::Result;
+use aidb_engine::lsm::WriteBatch;
 
 /// Counts each database's keys in a store whose databases are not open, and corrects the stored counts. Returns the
 /// number of keys.
@@ -54,7 +54,7 @@ pub fn recount(store: &dyn Store, lost_entries: bool, id: ReplicationId) -> Resu
 }
 
 /// Durably deletes the name index of a store whose databases are not open. A server that wants one builds it again.
-pub(crate) fn discard_name_index(store: &dyn Store) -> Result<()> {
+pub fn discard_name_index(store: &dyn Store) -> Result<()> {
     let mut writes = WriteBatch::new();
     names::delete_all(&mut writes);
     store.write(&mut writes)?;
@@ -62,7 +62,7 @@ pub(crate) fn discard_name_index(store: &dyn Store) -> Result<()> {
 }
 
 /// Like [`recount`], for a copy that may or may not have lost entries.
-pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Result<u64> {
+pub fn recount_copy(env: &impl aidb_engine::env::Env, store: &dyn Store) -> Result<u64> {
     recount(store, false, ReplicationId::random(|| env.rand_u64()))
 }
 

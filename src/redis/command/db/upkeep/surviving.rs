@@ -2,12 +2,13 @@
 //!
 //! Outside those ranges it reads the store. Within them it serves the entries that are still readable, from memory.
 
-use crate::base::Result;
 use crate::command::store::{Store, Walk};
-use crate::env::Env;
-use crate::lsm::Value;
-use aidb_engine::internal::{CorruptRange, TableLosses, is_discardable};
-use aidb_store::internal::FixedStore;
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
+use aidb_engine::lsm::Value;
+use aidb_engine::lsm::corruption::is_discardable;
+use aidb_engine::lsm::table_losses::{CorruptRange, TableLosses};
+use aidb_engine::store::fixed::FixedStore;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

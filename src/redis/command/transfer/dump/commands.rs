@@ -2,12 +2,12 @@
 //! disabled.
 
 use super::{Receiver, export};
-use crate::base::Result;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::{Failure, types};
-use crate::env::Env;
 use crate::persistence::append_only::CommandFile;
 use crate::persistence::value::{Piece, Shape};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use std::path::Path;
 
 /// Writes one key's value to a command file.

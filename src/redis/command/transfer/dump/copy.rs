@@ -1,12 +1,12 @@
 //! Streams all databases to another store in the form of RDB contents, without writing a file.
 
 use super::{Receiver, export};
-use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, VisitKeyOf};
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult, Shape};
-use aidb_engine::internal::SortedMap;
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, Result};
 
 /// Number of keys between `progress` calls.
 const PROGRESS_KEYS: u64 = 1024;

@@ -5,12 +5,12 @@
 //! excluded because it is not replicated.
 
 use super::{Receiver, export};
-use crate::base::Result;
 use crate::command::db::{Ctx, DatabaseSnapshot};
 use crate::command::{Context, Databases, Failure, Plan};
-use crate::env::Env;
 use crate::persistence::rdb::module::Field;
 use crate::persistence::value::{Kind, Piece, Shape};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use sha2::{Digest as _, Sha256};
 
 /// A digest; all zeros for an empty value.

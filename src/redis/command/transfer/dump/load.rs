@@ -4,21 +4,20 @@ use super::ValueBuilder;
 use super::export_all;
 use super::payload::refusal;
 use super::seen::SeenKeys;
-use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading, library_name};
 use crate::command::model::format::key_hash;
 use crate::command::model::module_settings::{ForeignType, ModuleSettings};
-use crate::command::model::number::counted;
-use crate::command::model::number::parse_integer;
+use crate::command::model::number::{counted, parse_integer};
 use crate::command::model::slot::{part_of, slot};
 use crate::command::types::transfer::import_bytes_max;
-use crate::env::{Disk, DiskFile, Env, OpenMode, memory_limit};
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
 use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
-use crate::planted;
 use crate::replication::{History, ReplicationId, StreamPosition};
-use aidb_engine::internal::{ErrorExt, SortedMap, logging};
+use aidb_engine::base::sorted_map::SortedMap;
+use aidb_engine::base::{Error, ErrorKind, Result, logging};
+use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, memory_limit};
+use aidb_engine::planted;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -104,7 +103,7 @@ struct Loader<'d, E: Env> {
 /// must not write until that stream is resumed.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset of the error in the file; or the store or
+/// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset of the error in the file; or the store or
 /// the device fails. The databases are then unchanged.
 pub fn load<E: Env>(
     env: &E,
@@ -187,7 +186,6 @@ pub fn load_if<E: Env>(
 ///
 /// # Errors
 /// Same as [`load`].
-#[doc(hidden)]
 pub fn reload_if<E: Env>(
     env: &E,
     databases: &Databases<E>,

@@ -26,7 +26,6 @@ pub(in crate::command) use load::load_base;
 pub(crate) use load::load_from;
 pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive, reload_if};
 pub(in crate::command) use payload::COMMANDS;
-#[doc(hidden)]
 pub use payload::payload_of;
 pub(crate) use save::save_to_sink;
 pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};

@@ -3,7 +3,6 @@
 //! Source: `cluster.c` of Redis 7.0, for the order of checks and the error texts.
 
 use super::{Receiver, ValueBuilder, export};
-use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, Use, damaged};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::module_settings::ForeignType;
@@ -18,6 +17,7 @@ use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{self, format::VERSION_CHECKED};
 use crate::persistence::value::{Piece, PieceError, Shape};
 use crate::resp::Encoder;
+use aidb_engine::base::{ErrorKind, Result};
 
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
@@ -59,7 +59,6 @@ impl Receiver for Payload {
 ///
 /// # Errors
 /// Fails on a storage error.
-#[doc(hidden)]
 pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Option<Vec<u8>>, Failure> {
     let Some(header) = ctx.header(key)? else { return Ok(None) };
     let mut payload = Payload { out: Vec::new(), compresses, body: None };

@@ -1,15 +1,15 @@
 //! Writes a snapshot of all databases to a file, or passes it to a replica.
 
 use super::{Receiver, export};
-use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, damaged};
-use crate::env::Env;
 use crate::persistence::rdb::format::{VALKEY_VERSION, VERSION, VERSION_CHECKED, VERSION_TIMED};
 use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_database, put_library};
 use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 use std::path::Path;
 
 /// A callback that receives the number of keys written so far. Returning an error aborts the save.
@@ -260,7 +260,6 @@ pub fn save_for_replica<E: Env>(
 ///
 /// # Errors
 /// Same as [`save_for_replica`].
-#[doc(hidden)]
 pub fn save_for_replica_as<E: Env>(
     snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,

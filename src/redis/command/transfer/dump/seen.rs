@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** a previously added key is never reported as new. **Checked by** `a_known_key_is_never_new`.
 
-use crate::base::hash::scatter;
+use aidb_engine::base::hash::scatter;
 
 const BLOCK_BITS: u64 = 512;
 const WORDS: usize = BLOCK_BITS as usize / 64;
@@ -42,7 +42,7 @@ impl SeenKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::hash::hash64;
+    use aidb_engine::base::hash::hash64;
 
     #[test]
     fn a_known_key_is_never_new() {

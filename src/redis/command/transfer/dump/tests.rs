@@ -5,9 +5,9 @@ use crate::command::db::format::{encode_library, function_key};
 use crate::command::db::{Context, Databases};
 use crate::command::store::{EngineStore, MemoryStore, Store};
 use crate::command::testing::split;
-use crate::env::{StdDisk, StdEnv, read_file, write_file_atomic};
-use crate::lsm::{Engine, Options, WriteBatch};
 use crate::resp::Protocol;
+use aidb_engine::env::{StdDisk, StdEnv, read_file, write_file_atomic};
+use aidb_engine::lsm::{Engine, Options, WriteBatch};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -97,7 +97,7 @@ impl Client {
         save(&StdEnv, &snapshot, path, &mut |_| Ok(())).expect("saved")
     }
 
-    fn load(&self, path: &Path) -> crate::base::Result<super::Loaded> {
+    fn load(&self, path: &Path) -> aidb_engine::base::Result<super::Loaded> {
         load(&StdEnv, &self.0, path, NOW, &mut |_, _| ())
     }
 }
@@ -158,7 +158,7 @@ fn a_failed_load_keeps_the_existing_data() {
     for end in (0..file_bytes.len() - 8).step_by(file_bytes.len() / 23) {
         write_file_atomic(&StdDisk, &path, &file_bytes[..end]).unwrap();
         let error = client.load(&path).unwrap_err();
-        assert!(matches!(error.kind(), crate::ErrorKind::Persistence { .. }), "{error}");
+        assert!(matches!(error.kind(), aidb_engine::ErrorKind::Persistence { .. }), "{error}");
         client.check();
     }
     assert_eq!([client.run(0, "dbsize"), client.run(1, "get kept")], [":0\r\n", "$5\r\nvalue\r\n"]);

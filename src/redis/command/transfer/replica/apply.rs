@@ -14,7 +14,6 @@
 //! | other cross-group commands, databases other than 0, `MOVE`, `SWAPDB` | none: replication stops |
 
 use super::{TakeOther, Target};
-use crate::base::{Error, ErrorKind, Result};
 use crate::command::Plan;
 use crate::command::db::{Diverged, FindCommand, Follower};
 use crate::command::model::module_settings::ModuleSettings;
@@ -23,8 +22,9 @@ use crate::command::model::slot::{part_of, slot};
 use crate::command::registry::Spec;
 use crate::command::transfer::noop_copy::NoopCopyFilter;
 use crate::command::types::string;
-use crate::env::Env;
 use crate::resp::{Limits, Parser, ProtocolError};
+use aidb_engine::base::{Error, ErrorKind, Result};
+use aidb_engine::env::Env;
 
 /// Maximum commands and bytes per batch. A transaction may exceed them.
 const BATCH_COMMANDS_MAX: u64 = 4096;
@@ -105,13 +105,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     }
 
     /// Applies each command or transaction before `offset` separately, which needs less memory.
-    #[doc(hidden)]
     pub fn stop_batching_until(&mut self, offset: u64) {
         self.unbatched_until = offset;
     }
 
     /// Returns whether the queued commands and `unparsed_bytes` more are too large for this replica's memory.
-    #[doc(hidden)]
     pub fn lacks_memory(&self, unparsed_bytes: usize) -> bool {
         self.router.followers.iter().flatten().any(|(follower, _)| {
             follower.spare_bytes() <= UNPARSED_COPIES * unparsed_bytes && !follower.can_await_memory(unparsed_bytes)
@@ -120,7 +118,6 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
     /// Charges the queued commands and `unparsed_bytes` more to the memory pool, so that the caches can shrink before a
     /// large command or transaction is complete.
-    #[doc(hidden)]
     pub fn charge_memory(&self, mut unparsed_bytes: usize) {
         for (follower, _) in self.router.followers.iter().flatten() {
             follower.charge_memory(UNPARSED_COPIES * std::mem::take(&mut unparsed_bytes));
@@ -187,7 +184,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
     /// Returns whether there are several groups and the last [`take`](Self::take) has stopped after a `FUNCTION`
     /// command, which only the caller that has group 0 is given.
-    pub(crate) fn is_after_shared_function(&self) -> bool {
+    pub fn is_after_shared_function(&self) -> bool {
         self.router.ends_with_function
     }
 

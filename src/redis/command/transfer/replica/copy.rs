@@ -1,14 +1,13 @@
 //! [`load_copy`]: loads a master's snapshot as it arrives during a full resync.
 
 use super::{TakeOther, Target};
-use crate::base::{Error, Result};
 use crate::command::transfer::dump;
-use crate::env::Env;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::Content;
 use crate::replication::History;
 use crate::replication::psync::{ID_BYTES, SnapshotEnd};
-use aidb_engine::internal::{ErrorExt, logging};
+use aidb_engine::base::{Error, Result, logging};
+use aidb_engine::env::Env;
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;

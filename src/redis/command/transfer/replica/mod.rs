@@ -17,17 +17,17 @@
 //! `group_that_is_ahead_asks_for_itself_when_the_id_changes`.
 
 mod apply;
-pub(crate) mod copy;
+pub mod copy;
 #[cfg(test)]
 mod tests;
 
 pub use apply::{Applied, StreamApplier};
 pub use copy::{AnnouncedCopy, LoadedCopy, load_copy};
 
-use crate::base::Result;
 use crate::command::Databases;
-use crate::env::Env;
 use crate::replication::{History, ReplicationId, StreamPosition};
+use aidb_engine::base::Result;
+use aidb_engine::env::Env;
 
 /// Handles a replicated command that does not affect a target's data. An error explains why it cannot be executed.
 pub type TakeOther<'o> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'o;

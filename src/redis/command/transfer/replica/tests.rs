@@ -1,15 +1,13 @@
 //! Tests routing a replication stream to several slot groups.
 
 use super::*;
-use crate::command::db::{Common, Executed, Request};
-use crate::command::find_command;
+use crate::command::db::{ClusterTerm, Common, Executed, Request, stored_offset};
 use crate::command::model::slot::{part_of, slot, slots_of};
 use crate::command::testing::{called, execute, split};
-use crate::command::{Context, MemoryStore, Plan};
-use crate::env::StdEnv;
-use crate::internal::{ClusterTerm, stored_offset};
+use crate::command::{Context, MemoryStore, Plan, find_command};
 use crate::persistence::append_only::format::put_command;
 use crate::resp::{Encoder, Protocol};
+use aidb_engine::env::StdEnv;
 use std::sync::{Arc, OnceLock};
 
 const GROUPS: usize = 2;
@@ -240,7 +238,7 @@ fn a_stream_continues_only_if_it_has_every_write() {
         let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
         let elect = |current: ClusterTerm| {
             let databases = Databases::<StdEnv>::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
-            databases.stream_in_cluster(crate::internal::ClusterStream {
+            databases.stream_in_cluster(crate::command::db::replication::cluster_stream::ClusterStream {
                 current_term: Box::new(move || current),
                 last_write_term: Box::new(move || last_write_term),
                 new_id: || NEXT_ID,

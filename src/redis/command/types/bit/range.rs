@@ -1,11 +1,11 @@
 //! `BITCOUNT` and `BITPOS`: bits in a range of bytes or of bits. Its bounds may count from the end.
 
-use crate::base::coding::get_u64;
 use crate::command::db::Ctx;
 use crate::command::model::number::integer;
 use crate::command::types::string::Body;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::coding::get_u64;
 use std::ops::{ControlFlow, Range};
 
 /// Inclusive range bounds as sent by the client.

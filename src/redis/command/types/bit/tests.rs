@@ -1,7 +1,7 @@
 //! Tests bitmap commands on short and long strings against a bit vector, and their cost on long strings.
 
 use crate::command::testing::Counted;
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
 use proptest::prelude::*;
 
 const LEN: usize = 20_000 * 8;

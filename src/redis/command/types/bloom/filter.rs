@@ -4,14 +4,14 @@
 //! stored. **Checked by** `batched_adds_buffer_each_chunk_once_within_the_memory_limit`.
 
 use super::format::{CHUNK_BYTES, Chain, FIXED, LAYERS_MAX, Layer, chunk_key, chunk_start};
-use crate::base::Result;
 use crate::command::db::{Report, StoredValue, Use, damaged};
 use crate::command::model::data_errors;
 use crate::command::model::format::{Header, Kind};
 use crate::command::types::hyperloglog::murmur64;
 use crate::command::{Ctx, Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;

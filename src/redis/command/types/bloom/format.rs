@@ -18,8 +18,8 @@
 //! Example: `BF.RESERVE k 0.01 100` creates one layer with an error rate of 0.005, 8 probes and 1,152 bits, all in
 //! chunk 0.
 
-use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 
 pub(super) const CHUNK_BYTES: u64 = 512;
 const CHUNKS: u8 = 1;

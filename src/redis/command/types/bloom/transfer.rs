@@ -5,12 +5,12 @@
 
 use super::filter::BloomFilter;
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, SCALING};
-use crate::base::Error;
 use crate::command::db::Use;
 use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::Field::{self, Double, Integer};
 use crate::persistence::rdb::module::ModuleId;
+use aidb_engine::base::Error;
 
 pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
 const MALFORMED: Failure = Failure::Text("ERR inconsistent Bloom filter fields");

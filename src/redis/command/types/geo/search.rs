@@ -5,7 +5,6 @@
 use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
 use super::{parse_point, reply_distance, reply_point, unit};
-use crate::base::coding::{get_u64, put_u64};
 use crate::command::db::{RowOrder, SortRow, SortedRows};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
@@ -13,6 +12,7 @@ use crate::command::model::number::integer;
 use crate::command::types::zset::{NewZset, Zset, parse_score};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::coding::{get_u64, put_u64};
 use std::ops::ControlFlow;
 
 /// Which geo search command is running.

@@ -10,7 +10,7 @@ use crate::command::model::limits::Limit;
 use crate::command::types::member_table::format::Cell;
 use crate::command::types::member_table::{MemberChange, Table};
 use crate::command::{Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::ops::{Deref, DerefMut};
 
 /// An open hash. A command first changes fields, then records the event, and then [saves](Hash::save) the hash.

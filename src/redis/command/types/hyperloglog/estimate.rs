@@ -5,7 +5,7 @@
 
 use super::format::REGISTERS;
 use super::union::RegisterUnion;
-use crate::base::coding::get_u64;
+use aidb_engine::base::coding::get_u64;
 
 /// A hash is split into `INDEX_BITS` that select the register and `RUN_BITS` that determine its value.
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();

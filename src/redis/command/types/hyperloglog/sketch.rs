@@ -10,8 +10,8 @@ use super::format::{
 };
 use super::union::RegisterUnion;
 use super::{CORRUPTED, estimate};
-use crate::base::coding::{get_u64, put_u64};
 use crate::command::{Failure, Outcome};
+use aidb_engine::base::coding::{get_u64, put_u64};
 use std::borrow::Cow;
 use std::ops::Range;
 

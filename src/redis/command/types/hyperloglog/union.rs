@@ -97,7 +97,7 @@ impl RegisterUnion {
 mod tests {
     use super::super::format::register;
     use super::*;
-    use crate::base::hash::scatter;
+    use aidb_engine::base::hash::scatter;
 
     #[test]
     fn higher_registers_are_found_in_every_position() {

@@ -9,14 +9,14 @@ use super::rope::STEP_BYTES;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, expected, nearest, no_path_to};
-use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
 use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
-use crate::planted;
 use crate::resp::{Encoder, Protocol};
+use aidb_engine::base::release::Release;
+use aidb_engine::planted;
 use std::cmp::Reverse;
 
 #[rustfmt::skip]

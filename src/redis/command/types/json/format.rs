@@ -39,8 +39,8 @@
 
 use super::text::{BYTES_MAX, DEPTH_MAX};
 use super::token;
-use crate::base::coding::{Decoder, put_slice, put_varint};
-use crate::base::hash::hash64;
+use aidb_engine::base::coding::{Decoder, put_slice, put_varint};
+use aidb_engine::base::hash::hash64;
 use bytes::Bytes;
 
 /// Maximum size of a new multi-token leaf. Tests use a small value so that short documents have many leaves and pages.

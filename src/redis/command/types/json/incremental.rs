@@ -6,8 +6,8 @@
 //! are compared by hash, and only the first [`NAMES_MAX`] in the open objects are checked.
 
 use super::{text, token};
-use crate::base::hash::hash64;
 use crate::command::{Failure, Outcome};
+use aidb_engine::base::hash::hash64;
 
 const NAMES_MAX: usize = 1 << 18;
 

@@ -11,9 +11,9 @@
 use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
 use super::{text, token};
-use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
 use crate::command::{Ctx, Failure};
+use aidb_engine::base::release::Release;
 use std::str::Chars;
 
 const BYTES_MAX: usize = 64 << 10;

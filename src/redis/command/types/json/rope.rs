@@ -21,8 +21,8 @@ use super::text;
 use crate::command::db::Use;
 use crate::command::db::features::Feature;
 use crate::command::{Ctx, Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 

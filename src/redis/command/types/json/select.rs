@@ -8,9 +8,9 @@ use super::path::{Comparison, Operand, ParsedPath, Path, PathSegment, Selector, 
 use super::pattern::{COMPILE_STEPS, Pattern};
 use super::rope::STEP_BYTES;
 use super::token;
-use crate::base::hash::Map;
 use crate::command::Failure;
 use crate::command::db::Use;
+use aidb_engine::base::hash::Map;
 use std::cell::{OnceCell, RefCell};
 use std::cmp::Ordering;
 use std::ops::ControlFlow;

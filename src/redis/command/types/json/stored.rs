@@ -3,7 +3,6 @@
 use super::format::{IN_LEAVES, Link, MemberName, PAGE_LEAVES, Summary, cut, page_may_have};
 use super::sizes::PartSizes;
 use super::text;
-use crate::base::Result;
 use crate::command::db::features::Feature;
 use crate::command::db::{Report, StoredValue, Upkeep, Use, damaged};
 use crate::command::model::format::{Header, Kind};
@@ -11,8 +10,9 @@ use crate::command::types::SizeQuery;
 use crate::command::types::string::format::{CHUNK_BYTES, parse_number, put_number};
 use crate::command::types::string::{self, Text};
 use crate::command::{Ctx, Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //! A **token** is a bracket, a comma, a scalar, or a member name with its colon. Compact text has no whitespace, and
 //! its strings and numbers are canonical. These functions do not panic on other input.
 
-use crate::base::coding::get_u64;
+use aidb_engine::base::coding::get_u64;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 

@@ -7,14 +7,14 @@ use super::rope::STEP_BYTES;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, stored, wrong_arity};
-use crate::base::hash::Map;
-use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
 use crate::command::model::data_errors;
 use crate::command::registry::tags::{REENCODES, tagged};
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::hash::Map;
+use aidb_engine::base::release::Release;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

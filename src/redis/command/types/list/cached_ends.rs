@@ -10,7 +10,7 @@
 use super::counts::StretchCount;
 use super::span::End;
 use crate::command::db::{Companion, Ctx};
-use crate::planted;
+use aidb_engine::planted;
 use std::collections::VecDeque;
 
 /// Maximum elements and bytes cached per end.

@@ -4,10 +4,10 @@ use super::cached_ends::CachedEnds;
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
 use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
-use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
 use crate::command::types::packed;
+use aidb_engine::base::Result;
 use std::collections::BTreeMap;
 
 /// Reports invariant violations in a value and in its cached in-memory state (its companion).

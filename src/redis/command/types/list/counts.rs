@@ -16,7 +16,7 @@ use super::format::{ElementPosition, decode_count, encode_count, parse_count, pu
 use super::span::{End, Span};
 use crate::command::db::{Ctx, damaged};
 use crate::command::{Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 

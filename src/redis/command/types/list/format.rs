@@ -28,9 +28,9 @@
 //! Example: `a` is at `8000000000000000` and `b` at `8000000000000001`. Inserting `x` between them puts it at
 //! `8000000000000000 10`, and stores a count of 3 for stretch `0080000000000000`.
 
-use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::packed;
+use aidb_engine::base::coding::{Decoder, get_u32, put_u32, put_u64};
 
 const ELEMENTS: u8 = 1;
 const COUNTS: u8 = 2;

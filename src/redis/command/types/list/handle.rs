@@ -12,13 +12,13 @@ use super::cached_ends::{CachedEnds, ITEMS_MAX};
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
 use super::span::{End, Span};
 use super::weight::Weight;
-use crate::base::coding::varint_len;
 use crate::command::db::{Class, Ctx, ElementCursor, Use, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::types::member_table::Found;
 use crate::command::types::packed::{self, Opened, PackedItems};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::coding::varint_len;
 use std::ops::ControlFlow;
 
 /// Receives each element, and returns whether to continue.

@@ -12,8 +12,8 @@
 use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
 use crate::command::db::{Ctx, ElementCursor, damaged};
 use crate::command::{Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 use std::ops::ControlFlow;
 
 /// An end of a list.

@@ -11,7 +11,7 @@ use crate::command::store::Store;
 use crate::command::testing::Counted;
 use crate::command::{CommandFn, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
 use proptest::prelude::*;
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -2,11 +2,11 @@
 
 use super::format::{self, Cell, SORT_KEY_AT, decode_element};
 use super::{PackedMember, Sample, Table};
-use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind};
 use crate::command::model::number::parse_integer;
 use crate::command::types::packed::{self, PackedItems};
+use aidb_engine::base::Result;
 use std::collections::BTreeSet;
 
 /// Reports invariant violations in a value and in its cached in-memory state (its companion).

@@ -26,9 +26,9 @@
 //! Example: field `a` = `x` with expiry time 5 has the key `.. 01 | hash | 61` and the value
 //! `01 | 05 00 00 00 00 00 00 00 | 78`.
 
-use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Kind};
 use crate::command::types::{member, packed};
+use aidb_engine::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 
 /// Key tag for member entries.
 pub const MEMBERS: u8 = 1;

@@ -17,7 +17,7 @@ use crate::command::db::{Companion, Ctx, Use};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::types::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::collections::BTreeSet;
 
 /// Average member count of the largest hash range.

@@ -15,12 +15,12 @@
 use super::ITEMS_MAX;
 use super::format::{self, DETACHED_SIZE, DetachedPart, DetachedPayload, put_patched};
 use super::patches::{Patch, Patches};
-use crate::base::Result;
 use crate::command::db::{Ctx, RecordPayload, StoredValue, damaged};
 use crate::command::model::format::{Header, element_prefix};
 use crate::command::{Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 
 /// Maximum size of the recent patches. Every change rewrites them, so it writes half this much on average.
 const RECENT_BYTES_MAX: u64 = 256;

@@ -38,8 +38,8 @@
 //! Example: the base `01 61 01 37` is the field `a` = `7`. With the payload `01 01 00 | 03 00 01 01 38` its value is
 //! `8`.
 
-use crate::base::coding::{Decoder, put_u32, put_varint};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+use aidb_engine::base::coding::{Decoder, put_u32, put_varint};
 
 const COUNTED: [u8; 2] = [0x80, 0];
 const COUNT_BYTES: usize = COUNTED.len() + size_of::<u32>();

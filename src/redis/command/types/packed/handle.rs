@@ -19,13 +19,13 @@ use super::index::MemberIndex;
 use super::integers::find_integer;
 use super::patches::Patch;
 use super::{ITEMS_MAX, extra_items_per_member, items, search};
-use crate::base::Result;
-use crate::base::hash::hash64;
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload, Report, StoredValue};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
-use crate::planted;
+use aidb_engine::base::Result;
+use aidb_engine::base::hash::hash64;
+use aidb_engine::planted;
 use std::cell::Cell;
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
 //! [`MemberIndex`]: a temporary hash table over packed items, for a command that looks up many members.
 
 use super::{items, take_item};
-use crate::base::hash::hash64;
 use crate::command::Failure;
+use aidb_engine::base::hash::hash64;
 
 const EMPTY: u32 = u32::MAX;
 

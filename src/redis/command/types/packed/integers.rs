@@ -45,7 +45,7 @@ pub(super) fn find_integer(items: &[u8], member: &[u8]) -> Option<usize> {
 mod tests {
     use super::super::{put, search};
     use super::*;
-    use crate::base::hash::scatter;
+    use aidb_engine::base::hash::scatter;
 
     #[test]
     fn substring_search_matches_a_scan_of_the_items() {

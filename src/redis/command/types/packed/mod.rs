@@ -22,10 +22,10 @@ pub(super) use detached::{delete_unread, element_bytes};
 pub(super) use handle::{Opened, PackedItems, checked_items, open, stored_len};
 
 use self::format::DETACHED_SIZE;
-use crate::base::coding::{Decoder, put_slice};
 use crate::command::Failure;
 use crate::command::db::{Ctx, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
+use aidb_engine::base::coding::{Decoder, put_slice};
 
 /// Collections within these item and byte limits are always packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;

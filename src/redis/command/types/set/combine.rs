@@ -6,13 +6,13 @@
 //! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
 
 use super::data::Set;
-use crate::base::hash;
 use crate::command::db::{Class, Ctx, RowOrder, SortRow, SortedRows, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, parse_integer};
 use crate::command::types::member_table::Ordered;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::hash;
 
 /// A way of combining sets.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use super::format::{
     self, Consumer, Group, Names, Payload, Pending, decode_entry, parse_entry, parse_inside, parse_owned, parse_pending,
 };
 use super::id::Id;
-use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
+use aidb_engine::base::Result;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports invariant violations in a value.

@@ -5,7 +5,6 @@ use super::handle::Stream;
 use super::id::Id;
 use super::idempotent;
 use super::trim::Trim;
-use crate::base::limits::VALUE_BYTES_MAX;
 use crate::command::db::{Class, Ctx, Use, damaged};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
@@ -14,6 +13,7 @@ use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
+use aidb_engine::base::limits::VALUE_BYTES_MAX;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]

@@ -30,9 +30,9 @@
 //! `01 01 61 01 62`.
 
 use super::id::Id;
-use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::member;
+use aidb_engine::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 
 const ENTRIES: u8 = 1;
 const GROUPS: u8 = 2;

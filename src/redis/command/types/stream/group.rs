@@ -16,7 +16,7 @@ use super::logged::GroupChanges;
 use crate::command::db::features::Feature;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::{Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 

@@ -12,7 +12,7 @@ use super::id::Id;
 use crate::command::db::{Ctx, ElementCursor, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
-use crate::lsm::Value;
+use aidb_engine::lsm::Value;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 

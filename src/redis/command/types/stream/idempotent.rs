@@ -7,7 +7,7 @@ use crate::command::db::Ctx;
 use crate::command::registry::{DENYOOM, FAST, Keys, STREAM, SYSCMD, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::internal::logging;
+use aidb_engine::base::logging;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[rustfmt::skip]

@@ -13,7 +13,6 @@ use super::format::Pending;
 use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
-use crate::base::hash::hash64;
 use crate::command::db::{BlockOptions, Ctx, EmptyReply, Use, WaitingLine};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{integer, parse_integer};
@@ -22,6 +21,7 @@ use crate::command::registry::tags::{COLLECTS, tagged};
 use crate::command::registry::{BLOCKING, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
+use aidb_engine::base::hash::hash64;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]

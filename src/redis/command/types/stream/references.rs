@@ -13,8 +13,8 @@ use crate::command::model::number::at_least;
 use crate::command::model::propagation::words;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
-use crate::planted;
 use crate::resp::Encoder;
+use aidb_engine::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

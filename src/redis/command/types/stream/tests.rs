@@ -7,7 +7,7 @@ use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{CommandFn, Ctx, Outcome};
 use crate::persistence::value::{Piece, Shape, StreamId};
 use crate::resp::Encoder;
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -174,7 +174,7 @@ impl Receiver for ExportRecorder {
         self.0.push(format!("{shape:?}"));
     }
 
-    fn piece(&mut self, piece: Piece<'_>) -> crate::base::Result<()> {
+    fn piece(&mut self, piece: Piece<'_>) -> aidb_engine::base::Result<()> {
         self.0.push(format!("{piece:?}"));
         self.1.gather(piece);
         Ok(())

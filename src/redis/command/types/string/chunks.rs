@@ -13,9 +13,9 @@ use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, Object, StepBudget, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
-use crate::lsm::Value;
-use crate::planted;
 use crate::resp::Encoder;
+use aidb_engine::lsm::Value;
+use aidb_engine::planted;
 use std::ops::ControlFlow;
 
 /// Receives the next bytes of a string, and returns whether to continue.

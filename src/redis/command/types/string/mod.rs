@@ -36,7 +36,6 @@ mod whole;
 
 pub(in crate::command) use body::Body;
 pub(in crate::command) use chunks::Text;
-#[cfg(feature = "json")]
 pub(in crate::command) use stored::put_detached;
 pub(in crate::command) use stored::{ChunkWriter, UPKEEP};
 pub(in crate::command) use whole::counted_pairs;

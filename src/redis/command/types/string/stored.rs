@@ -5,12 +5,12 @@
 use super::chunks::Chunks;
 use super::format::{CHUNK_BYTES, ChunkLayout, WHOLE_BYTES_MAX, WIDE_STRING_BYTES_MAX, parse_number};
 use super::patches::StringPatches;
-use crate::base::Result;
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload, Report, StoredValue, Upkeep};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::long_double::LongDouble;
 use crate::command::{Failure, Outcome};
+use aidb_engine::base::Result;
 
 /// Unedited strings up to this length stay in their record when its header changes.
 const DETACH_BYTES_MIN: usize = 1024;

@@ -7,7 +7,7 @@ use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::internal::test_scale::scaled;
+use aidb_engine::base::test_scale::scaled;
 use proptest::prelude::*;
 use std::sync::Arc;
 

@@ -9,8 +9,8 @@ use crate::command::model::number::parse_integer;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SETS_EXPIRY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
-use crate::planted;
 use crate::resp::Encoder;
+use aidb_engine::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

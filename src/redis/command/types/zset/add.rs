@@ -5,8 +5,8 @@ use super::handle::Zset;
 use crate::command::model::data_errors;
 use crate::command::registry::{DENYOOM, FAST, Keys, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
-use crate::planted;
 use crate::resp::Encoder;
+use aidb_engine::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

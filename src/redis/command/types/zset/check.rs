@@ -4,11 +4,11 @@ use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
 use super::pages::{LIVE_MAX, TOMBSTONE_SLACK};
 use super::run_index::RunIndexes;
-use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
 use crate::command::types::packed;
-use aidb_engine::internal::SharedSort;
+use aidb_engine::base::Result;
+use aidb_engine::base::sort::SharedSort;
 use std::collections::BTreeMap;
 
 /// Reports invariant violations in a value and in its cached in-memory state (its companion).

@@ -21,8 +21,8 @@ use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::types::member_table::Table;
 use crate::command::types::set::SetOperation;
 use crate::command::{Command, Ctx, Failure, Outcome};
-use crate::planted;
 use crate::resp::{Encoder, spell};
+use aidb_engine::planted;
 
 const STORE_KEY_FLAGS: &[&str] = &["OW update", "RO access"];
 

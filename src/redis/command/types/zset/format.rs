@@ -23,10 +23,10 @@
 //!
 //! Example: score 1 is the code `bff0000000000000`, -1 is `400fffffffffffff`.
 
-use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::Ctx;
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::member;
+use aidb_engine::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use std::ops::Range;
 
 /// A sentinel that sorts before every sort key.

@@ -14,13 +14,13 @@ use super::packed::Packed;
 use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
-use crate::base::coding::varint_len;
 use crate::command::db::{Class, Ctx, RowOrder, Sorter, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
 use crate::command::types::member;
 use crate::command::types::packed::{self, Opened};
 use crate::command::{Failure, Outcome};
+use aidb_engine::base::coding::varint_len;
 use std::ops::ControlFlow;
 
 /// A score and its member.

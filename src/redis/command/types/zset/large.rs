@@ -12,8 +12,8 @@ use super::span::Span;
 use crate::command::db::{StepBudget, Use, damaged};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::{Failure, Outcome};
-use crate::planted;
 use crate::resp::Encoder;
+use aidb_engine::planted;
 use std::ops::{ControlFlow, Range};
 
 fn missing_entries() -> Failure {

@@ -14,7 +14,7 @@ use super::span::Span;
 use crate::command::db::{Use, damaged};
 use crate::command::types::member::{self, KEPT_BYTES};
 use crate::command::{Ctx, Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::ops::{ControlFlow, Range};
 
 /// Runs with more members than this are indexed.

@@ -31,7 +31,7 @@ use super::run_index::RunIndexes;
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 use std::cmp::{max, min};
 use std::ops::{ControlFlow, Range};
 

@@ -11,7 +11,7 @@ use super::members;
 use super::span::Span;
 use crate::command::db::{ElementIndex, Use, damaged};
 use crate::command::{Ctx, Failure, Outcome};
-use crate::planted;
+use aidb_engine::planted;
 
 /// Minimum number of entries that are removed in bulk: as a range, and their members in one pass over the tree.
 const BULK_REMOVAL_MIN: usize = 8;

@@ -1,8 +1,8 @@
 //! Tests for finding the log to load, when there are several or parts of one are missing.
 
 use super::*;
-use crate::env::Env;
 use crate::persistence::append_only::locate::{exists, locate_log, logs_in, objection_to_other_logs};
+use aidb_engine::env::Env;
 
 fn located(path: &Path) -> Result<Option<String>, String> {
     locate_log(&StdEnv, path).map(|log| log.map(|log| log.file_name)).map_err(|error| error.to_string())

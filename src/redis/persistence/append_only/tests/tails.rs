@@ -62,9 +62,9 @@ fn a_writer_resumes_before_the_zeros() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("own.aof");
     fs::write(&path, [encode("DEL a"), vec![0; 5000]].concat()).unwrap();
-    assert_eq!(load_aof(&path).unwrap(), [["DEL", "a"]]);
+    assert_eq!(load_aof(&StdEnv, &path).unwrap(), [["DEL", "a"]]);
 
-    AofWriter::new(&path, AofSyncPolicy::Always).unwrap().log_command(&["DEL".into(), "b".into()]).unwrap();
+    AofWriter::open_in(StdEnv, &path, AofSyncPolicy::Always).unwrap().log_command(&["DEL".into(), "b".into()]).unwrap();
     assert_eq!(fs::read(&path).unwrap(), encode("DEL a;DEL b"));
 }
 

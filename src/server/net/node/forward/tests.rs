@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::env::{NodeId, plant};
-use crate::membership::bus::clock::Reading;
-use crate::server::Server;
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::cluster::Cluster;
-use crate::server::cluster::view::LeaseState;
-use crate::server::config::Config;
-use crate::server::net::node::awaits_replies;
-use crate::server::resume::subscribers::KnownLeader;
+use crate::Server;
+use crate::clients::pubsub::ChannelKind;
+use crate::cluster::Cluster;
+use crate::cluster::view::LeaseState;
+use crate::config::Config;
+use crate::net::node::awaits_replies;
+use crate::resume::subscribers::KnownLeader;
+use aidb_consensus::membership::bus::clock::Reading;
+use aidb_engine::env::{NodeId, plant};
 
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ fn cluster(server: &Server) -> &Cluster {
 
 fn make_leader(server: &Server) {
     until(|| {
-        aidb_cluster::internal::request_lead(&cluster(server).node, 0);
+        cluster(server).node.raft().request_lead(aidb_consensus::raft::GroupId::at(0));
         cluster(server).lead(0)
     });
 }
@@ -310,7 +310,7 @@ fn a_write_without_a_majority_has_no_event() {
         assert!(listener.ask("SUBSCRIBE __keyspace@0__:key", ":1").contains("subscribe"));
         assert_eq!(writer.ask("PING", "PONG"), "+PONG\r\n");
         for server in nodes.other_than(leader) {
-            aidb_cluster::internal::halt(&cluster(server).node);
+            cluster(server).node.halt();
         }
         assert_eq!(writer.ask("SET key value", "OK"), "", "the outcome is unknown");
         assert_eq!(listener.ask("PING", "set").contains("set"), !bug.is_empty());
@@ -320,14 +320,19 @@ fn a_write_without_a_majority_has_no_event() {
 #[test]
 fn keys_expire_by_the_clock_of_the_majority() {
     const HOUR_MS: u64 = 3_600_000;
-    let clock_ms = || crate::env::Env::wall(&crate::HostEnv).0 / 1000;
+    let clock_ms = || aidb_engine::env::Env::wall(&crate::host::HostEnv).0 / 1000;
     let nodes = Nodes::start(23_400, "");
     let server = nodes.leader();
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
         // This node's clock is an hour ahead of the majority, so its locks would expire early.
         let note = |node| {
-            cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now::<crate::HostEnv>())
+            cluster(server).links.clocks.note(
+                NodeId(node),
+                clock_ms() - HOUR_MS,
+                0,
+                Reading::now::<crate::host::HostEnv>(),
+            )
         };
         for node in 4..9 {
             note(node);

@@ -7,10 +7,10 @@
 use crate::meter::Meter;
 use crate::options::Options;
 use crate::record::{Author, Dice, check, make, wall};
-use aidb::aof::manifest::SegmentStatus;
+use aidb::aof::SegmentStatus;
 use aidb::aof::{Aof, CursorStart, Ticket};
+use aidb::aof::{LogError, Visibility};
 use aidb::env::StdEnv;
-use aidb::log::{LogError, Visibility};
 use aidb::{Error, ErrorKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;

@@ -3,8 +3,8 @@
 //! Counters never decrease, add up, and match the acknowledgements of this process. Every acknowledged record was
 //! flushed. At the end, when no operation is running, each appended record was acknowledged or refused.
 
+use aidb::aof::FlushControllerMetrics;
 use aidb::aof::{Aof, PerformanceMetrics};
-use aidb::log::FlushControllerMetrics;
 
 /// The length of [`Meter::numbers`].
 pub(crate) const NUMBERS: usize = 12;

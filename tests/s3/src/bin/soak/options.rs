@@ -1,8 +1,8 @@
 //! The command line, for both parent and child, and the log's configuration that both use.
 
+use aidb::aof::KeyRing;
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config, S3Keys};
 use aidb::aof::{AofConfig, ArchiveConfig, FlushStrategy, Retention};
-use aidb::log::KeyRing;
 use aidb_s3_tests::server::{ACCESS_KEY, SECRET_KEY};
 use std::path::PathBuf;
 use std::sync::Arc;

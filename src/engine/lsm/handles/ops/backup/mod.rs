@@ -21,13 +21,9 @@
 //!   Files left by an interrupted backup are reused or removed later.
 //! - Number and checksum together identify a table, because a restored copy reuses the original's file numbers.
 //! - [`purge`] durably removes manifests before removing the files that they list.
-//! - With [`Options::encryption`](crate::Options::encryption), backups are encrypted like the database. Restoring and
-//!   verifying need the keys, but listing and purging do not. Tables are not re-encrypted, so keep an old key for as
-//!   long as any backup uses it.
 //! - A directory lock allows only one process at a time to add or remove backups. Any number can read concurrently.
 
 mod create;
-#[doc(hidden)]
 pub mod format;
 mod log;
 mod owners;

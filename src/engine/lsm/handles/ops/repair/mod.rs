@@ -97,7 +97,7 @@ pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions
 
 /// Runs a repair, and passes its findings to `before_changes` before it modifies any file.
 #[inline(never)]
-pub(crate) fn repair_dir<E: Env>(
+pub fn repair_dir<E: Env>(
     env: &E,
     path: &Path,
     options: RepairOptions,

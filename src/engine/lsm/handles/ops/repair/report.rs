@@ -23,7 +23,8 @@ pub struct Lost {
     /// stands for either end of the file.
     pub keys: (Option<Vec<u8>>, Option<Vec<u8>>),
     /// The inclusive range of the lost entries' sequence numbers, if it is known.
-    pub(crate) seqs: Option<(SeqNum, SeqNum)>,
+    #[doc(hidden)]
+    pub seqs: Option<(SeqNum, SeqNum)>,
 }
 
 /// The result of [`repair`](super::repair).

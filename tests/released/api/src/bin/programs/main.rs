@@ -20,12 +20,8 @@ mod storage_engine;
 
 fn main() -> Done {
     let dir = Path::new(&std::env::args().nth(1).ok_or("usage: programs DIRECTORY")?).join("programs");
-    let programs: [(&str, fn(&Path) -> Done); 4] = [
-        ("storage-engine", storage_engine::all),
-        ("async-aof", async_aof::all),
-        ("persistence", persistence::all),
-        ("key-use", persistence::key_use),
-    ];
+    let programs: [(&str, fn(&Path) -> Done); 3] =
+        [("storage-engine", storage_engine::all), ("async-aof", async_aof::all), ("persistence", persistence::all)];
     for (name, program) in programs {
         let dir = dir.join(name);
         std::fs::create_dir_all(&dir)?;
