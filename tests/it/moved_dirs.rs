@@ -55,3 +55,19 @@ fn idle_server_reports_a_deleted_directory_and_serves_only_reads() {
         assert!(!dir.exists(), "{flags:?}");
     }
 }
+
+#[test]
+fn a_stop_right_after_an_aof_file_is_deleted_keeps_the_data() {
+    for victim in ["manifest", "incr", "base"] {
+        let root = tempfile::tempdir().unwrap();
+        let flags = ["--engine", "memory"];
+        let server = Process::start(root.path(), &flags);
+        server.connect().ask("SET key 1", "+OK\r\n");
+
+        let mut files = fs::read_dir(root.path().join("appendonlydir")).unwrap().map(Result::unwrap);
+        let file = files.find(|file| file.file_name().to_str().unwrap().contains(victim)).unwrap();
+        fs::remove_file(file.path()).unwrap();
+        assert_eq!(server.terminate(), Some(0), "{victim}");
+        Process::start(root.path(), &flags).connect().ask("DBSIZE", ":1\r\n");
+    }
+}

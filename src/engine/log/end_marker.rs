@@ -1,9 +1,13 @@
-//! [`EndMarker`]: an empty file whose name records how far the log is known to reach.
+//! [`EndMarker`]: a file whose name records how far the log is known to reach.
 //!
 //! Segments only point backward, so a log that has lost its newest segments, or the end of the last one, looks like a
 //! shorter log. The marker tells the two apart. It is named `END-{segment}-{lsn}` after the newest segment and the end
 //! of the durable user frames, and it advances on open, on a roll and on close. A rename is atomic and needs no space,
 //! so the marker has neither a checksum nor a torn state.
+//!
+//! Its length changes at random with every open, and its contents mean nothing. A crash during a rename can leave two
+//! names for the same file, so markers of different lengths show that another copy of the log has been copied over this
+//! one. Their segments may fit together although they belong to different histories.
 //!
 //! **Invariants** (rule R12 in `log`)
 //! - The marker never runs ahead of the durable log.
@@ -16,10 +20,16 @@
 
 use super::names::segment_name;
 use super::segment::Segments;
+use crate::base::hash::hash64;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, OpenMode};
+use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::planted;
 use std::path::Path;
+
+/// One block, so that the marker costs no more when a copy fills its hole.
+const MARKER_BYTES_MAX: u64 = 4096;
+pub(super) const MIXED_COPIES: &str =
+    "the log has the END files of two copies, so one was copied over the other: restore into an empty directory";
 
 /// A lower bound on the extent of a log. Later markers compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +90,18 @@ impl<E: Env> Segments<E> {
 
         self.end_marker = Some(marker);
         self.sync_name()
+    }
+
+    /// Gives the marker a new length. This need not be durable, and a full disk may keep the old one.
+    pub(super) fn stamp_end_marker(&self) -> Result<()> {
+        let (Some(marker), Some(active)) = (self.end_marker, self.active) else { return Ok(()) };
+        let path = self.dir.join(marker.name());
+        let bytes = 1 + hash64(&active.salt, 0) % MARKER_BYTES_MAX;
+        let stamped = self.env.disk().open(&path, OpenMode::ReadWrite).and_then(|file| file.truncate(bytes));
+        match stamped.map_err(|error| Error::io("truncate", &path, error)) {
+            Err(error) if error.is_transient() => Ok(()),
+            stamped => stamped,
+        }
     }
 
     /// Removes earlier markers, which a crash during a rename can leave behind.

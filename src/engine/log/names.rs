@@ -13,8 +13,8 @@
 //!
 //! Called by recovery and by the segment directory, with no lock needed.
 
-use super::end_marker::EndMarker;
-use crate::base::Result;
+use super::end_marker::{EndMarker, MIXED_COPIES};
+use crate::base::{Error, Result};
 use crate::base::sort::SharedSort;
 use crate::env::DirEntry;
 use std::ffi::OsString;
@@ -52,6 +52,8 @@ pub(crate) struct Listing {
     pub(crate) uploads: Vec<u64>,
     /// The end markers, oldest first. There is more than one only after a crash.
     pub(crate) end_markers: Vec<EndMarker>,
+    /// Whether the end markers come from different copies of the log.
+    pub(crate) is_mixed: bool,
     /// All other names.
     pub(crate) unknown: Vec<OsString>,
 }
@@ -60,6 +62,7 @@ impl Listing {
     /// Groups `entries` by file type.
     pub(crate) fn classify(entries: Vec<DirEntry>) -> Listing {
         let mut listing = Listing::default();
+        let mut marker_bytes = None;
         for entry in entries {
             let file_name = if entry.is_dir { None } else { entry.name.to_str() };
             let numbered = |suffix| parse(file_name?, suffix);
@@ -71,6 +74,7 @@ impl Listing {
                 listing.uploads.push(number);
             } else if let Some(marker) = file_name.and_then(EndMarker::parse) {
                 listing.end_markers.push(marker);
+                listing.is_mixed |= *marker_bytes.get_or_insert(entry.bytes) != entry.bytes;
             } else if !has_reserved_name(&entry) && !entry.belongs_to_volume() {
                 listing.unknown.push(entry.name);
             }
@@ -87,8 +91,11 @@ impl Listing {
         self.end_markers.last().copied().unwrap_or_default()
     }
 
-    /// Fails if the newest segment of the log in `dir` is missing.
+    /// Fails if the newest segment of the log in `dir` is missing, or may belong to another copy.
     pub(crate) fn check_newest(&self, dir: &Path) -> Result<()> {
+        if self.is_mixed {
+            return Err(Error::corruption(&dir.join(segment_name(self.known_end().segment)), 0, MIXED_COPIES));
+        }
         self.known_end().check_segment(dir, self.segments.last().map_or(0, |(number, _)| *number))
     }
 }

@@ -205,6 +205,7 @@ pub(super) fn recover<E: Env>(
     segments.advance_end_marker(position.content_end)?;
     segments.drop_spares()?;
     segments.ensure_reserve()?;
+    segments.stamp_end_marker()?;
     if segments.is_short_of_reserve() {
         let room = (active.file_bytes - MARK_BYTES).min(segments.copy_bytes_max());
         active.file_bytes = room.max(active.segment.offset(position.end));

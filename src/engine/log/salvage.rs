@@ -10,7 +10,7 @@
 //! - A segment is skipped if more than one byte of its header is corrupt.
 
 use super::crypt::{KeyRing, segment_key};
-use super::end_marker::ends_early;
+use super::end_marker::{MIXED_COPIES, ends_early};
 use super::format::{FrameHeader, HEADER_BYTES, SegmentHeader};
 use super::names::{Listing, segment_name};
 use super::read::{LocalFile, ReadAt, read_header};
@@ -65,7 +65,8 @@ pub fn salvage<E: Env>(
     let to = from.max(Lsn(known.lsn));
     let file = dir.join(segment_name(known.segment));
     if listing.check_newest(dir).is_err() {
-        salvage.gaps.push(Gap { file, offset: 0, from, to, what: "the segment is missing".to_owned() });
+        let what = if listing.is_mixed { MIXED_COPIES } else { "the segment is missing" };
+        salvage.gaps.push(Gap { file, offset: 0, from, to, what: what.to_owned() });
     } else if from < to {
         let offset = HEADER_BYTES as u64 + (from.0 - last);
         salvage.gaps.push(Gap { file, offset, from, to, what: ends_early(from.0, to.0) });

@@ -260,6 +260,13 @@ impl AppendOnlyLog {
         let _ = self.rewrite_if(|| self.databases.command_log().is_some_and(|log| log.is_outdated()));
     }
 
+    /// Rewrites the log if it has lost a file, because the data is about to leave memory.
+    pub(super) fn rewrite_if_deleted(&self) {
+        let is_deleted = || self.databases.command_log().is_some_and(|log| log.check_files().is_err());
+        // Ignore the result: the log stays stopped after a failure, so the final sync reports it.
+        let _ = self.rewrite_if(is_deleted);
+    }
+
     fn rewrite_if(&self, is_needed: impl Fn() -> bool) -> Result<(), ServerError> {
         loop {
             if !is_needed() {

@@ -2,15 +2,20 @@
 //!
 //! Every sync checks its own file. The flush thread, or an application with health probes, checks the rest:
 //!
-//! - Without its directory, its active WAL segment or its own MANIFEST, the engine is poisoned.
+//! - Without its directory or its active WAL segment, or with another MANIFEST, the engine is poisoned.
+//! - A MANIFEST or `CURRENT` that is gone is written again.
 //! - A table or blob file that is gone counts as corrupt. It is usually still open, so a discard rewrites it without loss.
 //!
 //! **Checked by** the tests in `moved_dirs`.
 
 use super::scrub::DataFile;
 use super::state::Core;
-use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
+use crate::base::{Error, Result, logging};
+use crate::env::file_check::exists;
+use crate::env::{Disk, Env, MutexGuard};
+use crate::lsm::data::manifest::Manifest;
+use crate::lsm::files::file_names::CURRENT;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The time between two checks of all files, which grows with their number to bound the cost.
@@ -31,9 +36,10 @@ impl<E: Env> Core<E> {
         if now_ms < self.files_due_ms.load(Relaxed) {
             return;
         }
-        if let Some(manifest) = self.manifest.try_lock()
+        if let Some(mut manifest) = self.manifest.try_lock()
             && self.check_running().is_ok()
-            && let Err(error) = manifest.check_not_overwritten(&self.dir, self.options.encryption.as_ref())
+            && let Err(error) = self.check_manifest(&mut manifest)
+            && !error.is_transient()
         {
             return self.poison(&error);
         }
@@ -42,6 +48,15 @@ impl<E: Env> Core<E> {
         self.files_due_ms.store(now_ms + INTERVAL_MS_MIN.max(files.len() as u64 * INTERVAL_MS_PER_FILE), Relaxed);
         // The flags report it.
         let _ = self.flag_missing(&files);
+    }
+
+    fn check_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+        let is_gone = |path: &Path| matches!(exists(&self.env, path), Ok(false));
+        if !manifest.is_unusable() && (is_gone(&self.dir.join(CURRENT)) || is_gone(manifest.path())) {
+            logging::error!(dir = %self.dir.display(), "rewriting the MANIFEST, because it or CURRENT was deleted");
+            return self.roll_manifest(manifest);
+        }
+        manifest.check_not_overwritten(&self.dir, self.options.encryption.as_ref())
     }
 
     /// Flags those of `files` that have lost their name, and returns the last such error.

@@ -241,3 +241,49 @@ fn a_deleted_table_is_reported_and_a_discard_rewrites_it_without_loss() {
         assert_eq!(count(&DB::open(&root, options(None)).unwrap()), 31);
     }
 }
+
+#[test]
+fn a_diverged_copy_over_a_closed_database_is_refused() {
+    let run = |dir: &Path, key: u8| DB::open(dir, Options::default()).unwrap().put([key], "same size").unwrap();
+    let marker_bytes = |dir: &Path| {
+        let mut markers = files(&dir.join("wal"));
+        markers.retain(|path, _| path.file_name().unwrap().as_encoded_bytes().starts_with(b"END-"));
+        markers.into_values().next().unwrap().len()
+    };
+    let root = tempfile::tempdir().unwrap();
+    let [dir, copy] = ["data", "copy"].map(|name| root.path().join(name));
+    run(&dir, 1);
+    copy_over(&dir, &copy);
+    run(&copy, 7);
+    run(&dir, 2);
+    run(&dir, 3);
+    // One pair of copies in 4,096 has markers of the same length.
+    if marker_bytes(&dir) == marker_bytes(&copy) {
+        run(&dir, 4);
+    }
+
+    copy_over(&copy, &dir);
+    for error in [DB::open(&dir, options(None)).err(), DB::open_read_only(&dir, options(None)).err()] {
+        assert!(error.unwrap().to_string().contains("one was copied over the other"));
+    }
+    assert!(crate::repair(&dir, crate::RepairOptions::default()).unwrap().loses_entries());
+    DB::open(&dir, options(None)).unwrap();
+}
+
+#[test]
+fn a_deleted_manifest_is_written_again() {
+    for name in ["CURRENT", "MANIFEST-"] {
+        let root = tempfile::tempdir().unwrap();
+        let [dir, crashed] = ["data", "crashed"].map(|name| root.path().join(name));
+        let db = DB::open(&dir, Options::default()).unwrap();
+        fill(&db, 0..3);
+        let is_victim = |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with(name);
+        fs::remove_file(files(&dir).into_keys().find(is_victim).unwrap()).unwrap();
+
+        db.core().files_due_ms.store(0, std::sync::atomic::Ordering::Relaxed);
+        db.check_files();
+        put_synced(&db).unwrap();
+        copy_over(&dir, &crashed);
+        assert_eq!(count(&DB::open(&crashed, Options::default()).unwrap()), 3);
+    }
+}
