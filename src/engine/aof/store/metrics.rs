@@ -7,6 +7,8 @@ use super::{Aof, Shared};
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::env::Env;
 use crate::log::metrics::{Distribution, FlushControllerMetrics};
+#[cfg(feature = "async")]
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -64,6 +66,10 @@ pub struct PerformanceMetrics {
     pub cache_misses: u64,
 }
 
+/// Takes a snapshot at each call.
+#[cfg(feature = "async")]
+pub(crate) type MetricSource<M> = Arc<dyn Fn() -> M + Send + Sync>;
+
 fn rate(count: u64, time: Duration) -> f64 {
     if time.is_zero() { 0.0 } else { count as f64 / time.as_secs_f64() }
 }
@@ -71,23 +77,20 @@ fn rate(count: u64, time: Duration) -> f64 {
 impl<E: Env> Aof<E> {
     /// Returns the flush statistics.
     pub fn flush_metrics(&self) -> FlushControllerMetrics {
-        let shared = &self.shared;
-        let metrics = shared.log.flushes().snapshot();
-        // Read the position after the snapshot, so that the pending counts cannot underflow.
-        let (end, next_id) = shared.log.position();
-        let uptime = shared.env.now().since(shared.opened);
-        FlushControllerMetrics {
-            pending_records: next_id - shared.opened_id - metrics.records_flushed,
-            pending_bytes: end.0.saturating_sub(shared.log.durable().0),
-            records_per_second: rate(metrics.records_flushed, uptime),
-            bytes_per_second: rate(metrics.bytes_flushed, uptime),
-            ..metrics
-        }
+        self.shared.flushes()
     }
 
     /// Returns the append, segment, archive and cache statistics.
     pub fn performance_metrics(&self) -> PerformanceMetrics {
         self.shared.performance()
+    }
+
+    /// Returns the sources of both kinds of statistics, which do not keep the store open.
+    #[cfg(feature = "async")]
+    pub(crate) fn metric_sources(&self) -> (MetricSource<FlushControllerMetrics>, MetricSource<PerformanceMetrics>) {
+        let flushes = Arc::clone(&self.shared);
+        let performance = Arc::clone(&self.shared);
+        (Arc::new(move || flushes.flushes()), Arc::new(move || performance.performance()))
     }
 
     /// Returns all metrics in the Prometheus text format (version 0.0.4), with names prefixed by `aidb_aof_`. The
@@ -105,6 +108,20 @@ impl<E: Env> Aof<E> {
 }
 
 impl<E: Env> Shared<E> {
+    fn flushes(&self) -> FlushControllerMetrics {
+        let metrics = self.log.flushes().snapshot();
+        // Read the position after the snapshot, so that the pending counts cannot underflow.
+        let (end, next_id) = self.log.position();
+        let uptime = self.env.now().since(self.opened);
+        FlushControllerMetrics {
+            pending_records: next_id - self.opened_id - metrics.records_flushed,
+            pending_bytes: end.0.saturating_sub(self.log.durable().0),
+            records_per_second: rate(metrics.records_flushed, uptime),
+            bytes_per_second: rate(metrics.bytes_flushed, uptime),
+            ..metrics
+        }
+    }
+
     fn performance(&self) -> PerformanceMetrics {
         let log = self.log.stats();
         let archive = self.archive.stats();

@@ -60,6 +60,8 @@ mod view_tests;
 
 pub use config::{AofConfig, AofConfigBuilder, ArchiveConfig, FlushStrategy, Retention};
 pub use durable::{Changed, DurableWatch};
+#[cfg(feature = "async")]
+pub(crate) use metrics::MetricSource;
 pub use metrics::PerformanceMetrics;
 pub use reading::AofReader;
 pub use ticket::Ticket;
