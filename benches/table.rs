@@ -8,7 +8,7 @@ use aidb_engine::base::hash::hash64;
 use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
 use aidb_engine::lsm::cache::BlockCache;
 use aidb_engine::lsm::internal_iterator::{InternalIterator, MergingIterator};
-use aidb_engine::lsm::memtable::{Memtable, SkipList, WideTable};
+use aidb_engine::lsm::memtable::{WideIterator, WideTable};
 use aidb_engine::lsm::table::format::{Block, BlockBuilder, Filter, FilterBuilder, Index, IndexBuilder};
 use aidb_engine::lsm::table::{Compression, Table, TableBuilder, TableOptions};
 use criterion::{Criterion, criterion_group, criterion_main};
@@ -48,16 +48,16 @@ impl Rng {
 }
 
 /// Fills a memtable with a million entries, then measures reads and further inserts.
-fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
-    let mut group = c.benchmark_group(name);
-    let table = Arc::new(M::default());
+fn memtable(c: &mut Criterion) {
+    let mut group = c.benchmark_group("wide");
+    let table = Arc::new(WideTable::default());
     let mut number = 0;
     while number < 1_000_000 {
         number += 1;
         table.insert(&scattered(number), tag(number), &VALUE);
     }
 
-    println!("{name}: {} bytes per entry", table.bytes() / 1_000_000);
+    println!("{} bytes per entry", table.bytes() / 1_000_000);
     let mut rng = Rng(1);
     group.bench_function("get random of 1M", |b| {
         b.iter(|| table.get(&scattered(1 + rng.below(1_000_000)), SeqNum::MAX).map(|found| found.1.len()))
@@ -68,7 +68,8 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
     let mut iter = table.iter();
 
     for backwards in [false, true] {
-        let start = |iter: &mut M::Iter| if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
+        let start =
+            |iter: &mut WideIterator| if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
         start(&mut iter);
         group.bench_function(if backwards { "prev of 1M" } else { "next of 1M" }, |b| {
             b.iter(|| {
@@ -88,7 +89,7 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
         })
     });
 
-    let ascending = M::default();
+    let ascending = WideTable::default();
     let mut last = 0;
     group.bench_function("insert ascending", |b| {
         b.iter(|| {
@@ -100,8 +101,7 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
 }
 
 fn memtables(c: &mut Criterion) {
-    memtable::<WideTable>(c, "wide");
-    memtable::<SkipList>(c, "skiplist");
+    memtable(c);
     let mut group = c.benchmark_group("BTreeMap");
     let mut map = BTreeMap::new();
     let mut number = 0;

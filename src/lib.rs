@@ -78,10 +78,10 @@ pub use aidb_engine::{
     AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap, AsyncWatcher, Builder, CheckpointReport, ColdStorage,
     CommitInfo, CompactionPause, CompactionStyle, Compression, CorruptValue, Cursor, DB, DbIterator, Durability,
     Engine, Entry, Error, ErrorKind, Index, IndexedMap, IngestBatch, IntegrityReport, KeyIterator, KeyRing, Keyspace,
-    KeyspaceOptions, KeyspaceStatistics, Map, MapDef, MemtableKind, MergeOperator, Options, Plain, PrefixFilter,
-    ReadOnly, Readable, Release, RepairOptions, RepairReport, Result, Savepoint, SeqNum, Sequence, Snapshot,
-    Statistics, Transaction, TransactionOptions, Value, Verified, WatchEvent, Watcher, WriteBatch, WriteOptions,
-    buggify, key_enum, key_newtype, repair, sometimes,
+    KeyspaceOptions, KeyspaceStatistics, Map, MapDef, MergeOperator, Options, Plain, PrefixFilter, ReadOnly, Readable,
+    Release, RepairOptions, RepairReport, Result, Savepoint, SeqNum, Sequence, Snapshot, Statistics, Transaction,
+    TransactionOptions, Value, Verified, WatchEvent, Watcher, WriteBatch, WriteOptions, buggify, key_enum, key_newtype,
+    repair, sometimes,
 };
 #[cfg(feature = "async")]
 pub use aidb_engine::{CompactionConfig, LSMStorageEngine, async_aof, storage_engine};

@@ -34,9 +34,9 @@ pub use log::KeyRing;
 pub use lsm::ops::{backup, repair::repair};
 pub use lsm::{
     Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
-    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options,
-    ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
-    Value, WriteBatch, WriteOptions,
+    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MergeOperator, Options, ReadOnly, Readable,
+    RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value, WriteBatch,
+    WriteOptions,
 };
 pub use lsm::{CompactionPause, CorruptValue, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
 #[cfg(feature = "async")]

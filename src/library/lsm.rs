@@ -7,7 +7,7 @@ pub use aidb_engine::lsm::{
     Builder, ByteRange, CheckpointReport, ColdStorage, CommitInfo, CompactionFilter, CompactionPause, CompactionReason,
     CompactionStyle, Compression, CorruptValue, Cursor, DB, DbIterator, Durability, Engine, Entry, Event, IngestBatch,
     IntegrityReport, KeyIterator, KeyStatistics, Keyspace, KeyspaceOptions, KeyspaceStatistics, Latencies,
-    LevelStatistics, Listener, Lost, MemtableKind, MergeOperator, Options, PrefixFilter, ReadOnly, Readable,
-    RecoveryReport, RepairOptions, RepairReport, Savepoint, Scoped, ScrubStatus, Snapshot, Statistics, Transaction,
-    TransactionOptions, Value, Verdict, WriteBatch, WriteOptions, merge, repair_in,
+    LevelStatistics, Listener, Lost, MergeOperator, Options, PrefixFilter, ReadOnly, Readable, RecoveryReport,
+    RepairOptions, RepairReport, Savepoint, Scoped, ScrubStatus, Snapshot, Statistics, Transaction, TransactionOptions,
+    Value, Verdict, WriteBatch, WriteOptions, merge, repair_in,
 };

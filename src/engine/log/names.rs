@@ -14,8 +14,8 @@
 //! Called by recovery and by the segment directory, with no lock needed.
 
 use super::end_marker::{EndMarker, MIXED_COPIES};
-use crate::base::{Error, Result};
 use crate::base::sort::SharedSort;
+use crate::base::{Error, Result};
 use crate::env::DirEntry;
 use std::ffi::OsString;
 use std::path::Path;

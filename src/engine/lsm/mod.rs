@@ -44,9 +44,7 @@ pub use self::config::disk_limit::DiskLimit;
 pub use self::config::events::{CompactionReason, Event, Listener};
 pub(crate) use self::config::knobs;
 pub use self::config::merge::MergeOperator;
-pub use self::config::options::{
-    CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,
-};
+pub use self::config::options::{CompactionStyle, Compression, Durability, KeyspaceOptions, Options, WriteOptions};
 pub use self::config::prefix_filter::PrefixFilter;
 pub use self::core::integrity::IntegrityReport;
 pub use self::core::recovery_report::RecoveryReport;

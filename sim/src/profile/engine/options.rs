@@ -2,7 +2,7 @@
 
 use crate::check::value::Filter;
 use aidb::lsm::merge::Append;
-use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, MemtableKind, Options};
+use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, Options};
 use aidb::{KeyRing, KeyspaceOptions};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -133,7 +133,6 @@ impl EngineOptions {
             background_bytes_per_second: self.background_bytes_per_second,
             compaction_style: if self.tiered == 1 { CompactionStyle::Tiered } else { CompactionStyle::Leveled },
             wal_bytes_max: self.wal_bytes_max,
-            memtable: if self.memtable == 0 { MemtableKind::SkipList } else { MemtableKind::Wide },
             merge_operator: Some(Arc::new(Append::new(""))),
             separated_value_bytes_min: (self.separated > 0).then_some(self.separated),
             compaction_filter: self.filter.then(|| Arc::new(Filter) as Arc<dyn CompactionFilter>),

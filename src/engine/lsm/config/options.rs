@@ -21,19 +21,6 @@ pub(in crate::lsm) const BLOCK_BYTES_MIN: usize = 64;
 pub(in crate::lsm) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 pub(in crate::lsm) const FILTER_BITS_PER_KEY_MAX: u8 = 30;
 
-/// The data structure used for memtables.
-///
-/// [`Options::default`](crate::Options::default) chooses [`Wide`](Self::Wide). `MemtableKind::default()` differs: it
-/// returns [`SkipList`](Self::SkipList), so name the variant that you want.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum MemtableKind {
-    /// A B+tree with wide nodes that store key prefixes inline, so that lookups cause few cache misses.
-    Wide,
-    /// A skip list, which is simpler and uses about an eighth less memory with 100-byte values.
-    #[default]
-    SkipList,
-}
-
 /// A block compression algorithm. The discriminants are stored on disk and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -137,8 +124,6 @@ pub struct Options {
     /// Size at which a memtable is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger memtables produce fewer, larger
     /// tables but lengthen WAL replay on open.
     pub memtable_bytes: usize,
-    /// The memtable implementation. Default [`MemtableKind::Wide`], which is faster than `MemtableKind::default()`.
-    pub memtable: MemtableKind,
     /// Number of immutable memtables that can await a flush before writes stall. 1 to 16, default 2.
     pub immutable_memtables_max: usize,
     /// Uncompressed size of a data block. 64 B to 64 KiB, default 4 KiB, so that a point read needs one page.
@@ -280,7 +265,6 @@ impl Default for Options {
             durability: Durability::Sync,
             memory_bytes: None,
             memtable_bytes: 64 << 20,
-            memtable: MemtableKind::Wide,
             immutable_memtables_max: 2,
             block_bytes: 4 << 10,
             block_cache_bytes: 64 << 20,

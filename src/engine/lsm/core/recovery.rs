@@ -801,7 +801,7 @@ impl Replayed {
         let join = |(keyspace, tree): (u32, ReplayedTree)| {
             let version = versions.remove(&keyspace).expect("each tree's tables were opened");
             let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
-            let empty = || ActiveMemtable::new(env, options.memtable, options.memtable_bytes);
+            let empty = || ActiveMemtable::new(env, options.memtable_bytes);
             let memtable = memtables.active.get_or_insert_with(empty).clone();
             let ReplayedTree { name, flushed, merge_operator, .. } = tree;
             let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full.clone() };
@@ -821,8 +821,7 @@ impl ReplayedMemtables {
             self.full.push_back(Arc::new(full.freeze(begin)));
         }
         self.last_record = Some(begin);
-        let active =
-            self.active.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable, options.memtable_bytes));
+        let active = self.active.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable_bytes));
         active.begin_at(begin);
         active
     }

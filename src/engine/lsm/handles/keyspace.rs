@@ -471,7 +471,7 @@ impl<E: Env> Core<E> {
             version: Version::empty(self.options.levels_max),
             flushed,
             merge_operator: None,
-            memtable: ActiveMemtable::new(&self.env, options.memtable, options.memtable_bytes),
+            memtable: ActiveMemtable::new(&self.env, options.memtable_bytes),
             immutables: VecDeque::new(),
         };
         Tree::open(id, name.to_owned(), options, empty)

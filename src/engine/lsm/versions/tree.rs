@@ -24,7 +24,7 @@ use crate::log::Lsn;
 use crate::lsm::config::merge::{MergeOperator, Merger};
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
-use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::versions::swap_cell::{SwapCell, SwapGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -315,7 +315,7 @@ impl<E: Env> Tree<E> {
     /// Replaces a dropped keyspace's super-version with an empty one, so that it no longer pins any tables.
     pub(in crate::lsm) fn forget(&self, env: &E) {
         let empty_version = SuperVersion {
-            memtable: AnyMemtable::new(env, MemtableKind::SkipList, 1),
+            memtable: AnyMemtable::new(env, 1),
             immutables: Vec::new(),
             version: Arc::new(Version::empty(self.options().levels_max)),
         };
@@ -401,8 +401,8 @@ pub(in crate::lsm) struct ActiveMemtable {
 }
 
 impl ActiveMemtable {
-    pub(in crate::lsm) fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> ActiveMemtable {
-        ActiveMemtable::of(AnyMemtable::new(env, kind, bytes))
+    pub(in crate::lsm) fn new<E: Env>(env: &E, bytes: usize) -> ActiveMemtable {
+        ActiveMemtable::of(AnyMemtable::new(env, bytes))
     }
 
     pub(in crate::lsm) fn of(entries: AnyMemtable) -> ActiveMemtable {

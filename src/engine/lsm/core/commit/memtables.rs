@@ -467,7 +467,7 @@ impl<E: Env> LeaderMemtables<E> {
     #[inline(never)]
     fn rotate(&mut self, core: &Core<E>, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, E, State<E>>) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        let empty = ActiveMemtable::new(&core.env, core.options.memtable, active.bytes_max);
+        let empty = ActiveMemtable::new(&core.env, active.bytes_max);
         empty.entries.use_pool(&core.chunks);
         let full = std::mem::replace(&mut active.memtable, empty.clone());
 

@@ -1,4 +1,4 @@
-//! [`AnyMemtable`] wraps the configured memtable implementation, using static dispatch.
+//! [`AnyMemtable`] wraps a growing memtable or a large batch, using static dispatch.
 //!
 //! Range tombstones are stored separately from point entries, in [`MemoryRanges`], so a lookup checks both.
 //!
@@ -6,10 +6,9 @@
 
 use super::delete_runs::DeleteRuns;
 use super::filter::MemtableFilter;
-use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
+use super::{ChunkPool, NewEntry, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
-use crate::lsm::config::options::MemtableKind;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, MemoryRanges, RangeTombstones, Rewritten};
 use crate::planted;
@@ -44,13 +43,12 @@ pub struct AnyMemtable {
 #[derive(Clone)]
 enum Entries {
     Wide(Arc<WideTable>),
-    SkipList(Arc<SkipList>),
     Sorted(Arc<SortedBatch>),
 }
 
 impl AnyMemtable {
     /// Creates an empty memtable whose filter is sized for `bytes` of entries.
-    pub fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> AnyMemtable {
+    pub fn new<E: Env>(env: &E, bytes: usize) -> AnyMemtable {
         let planted = PlantedBugs::default();
         planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
             PlantedBugs { stops_at_leaf_end: true, ..planted });
@@ -58,10 +56,7 @@ impl AnyMemtable {
         planted!(env, "range_covered_shown_backward" => let planted =
             PlantedBugs { covered_shown_backward: true, ..planted });
         let filter = Some(MemtableFilter::deferred(bytes));
-        let entries = match kind {
-            MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),
-            MemtableKind::SkipList => Entries::SkipList(Arc::new(SkipList::build(filter))),
-        };
+        let entries = Entries::Wide(Arc::new(WideTable::build(filter, planted)));
         AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), delete_runs: Arc::default(), planted }
     }
 
@@ -98,7 +93,6 @@ impl AnyMemtable {
     pub fn prefetch(&self, key: &[u8]) {
         match &self.entries {
             Entries::Wide(table) => table.prefetch(key),
-            Entries::SkipList(list) => list.prefetch(key),
             Entries::Sorted(_) => {}
         }
     }
@@ -113,7 +107,7 @@ impl AnyMemtable {
     /// Adds an entry, or a range tombstone from `key` to the key in `value`.
     ///
     /// # Panics
-    /// Same as [`Memtable::insert`].
+    /// Same as [`WideTable::insert`].
     #[inline]
     pub fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
         if tag.kind() == ValueKind::RangeDelete {
@@ -121,8 +115,12 @@ impl AnyMemtable {
         }
         self.ranges.before_entry(key);
         match &self.entries {
-            Entries::Wide(table) => insert(table, &table.filter, key, tag, value),
-            Entries::SkipList(list) => insert(list, &list.filter, key, tag, value),
+            Entries::Wide(table) => {
+                table.insert(key, tag, value);
+                if let Some(filter) = &table.filter {
+                    filter.fill_if_due(table.bytes(), || table.iter());
+                }
+            }
             Entries::Sorted(_) => unreachable!("the leader must replace a batch memtable before inserting"),
         }
     }
@@ -146,7 +144,6 @@ impl AnyMemtable {
     pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
         let entry = match &self.entries {
             Entries::Wide(table) => table.get(key, seq),
-            Entries::SkipList(list) => list.get(key, seq),
             Entries::Sorted(batch) => batch.get(key, seq),
         };
         if self.delete_runs.is_empty() { entry } else { self.delete_runs.newest(key, seq, entry) }
@@ -183,7 +180,6 @@ impl AnyMemtable {
     pub fn iter(&self) -> Box<dyn InternalIterator> {
         let entries: Box<dyn InternalIterator> = match &self.entries {
             Entries::Wide(table) => Box::new(table.iter()),
-            Entries::SkipList(list) => Box::new(list.iter()),
             Entries::Sorted(batch) => Box::new(batch.iter()),
         };
         if self.delete_runs.is_empty() {
@@ -204,7 +200,6 @@ impl AnyMemtable {
             _ if self.is_empty() => false,
             _ if self.delete_runs.sorted().any(|run| has_entry(&mut run.iter())) => true,
             Entries::Wide(table) => has_entry(&mut table.iter()),
-            Entries::SkipList(list) => has_entry(&mut list.iter()),
             Entries::Sorted(batch) => has_entry(&mut batch.iter()),
         }
     }
@@ -214,7 +209,6 @@ impl AnyMemtable {
     pub fn bytes(&self) -> usize {
         let bytes = match &self.entries {
             Entries::Wide(table) => table.bytes(),
-            Entries::SkipList(list) => list.bytes(),
             Entries::Sorted(batch) => batch.bytes(),
         };
         bytes + self.ranges.bytes() + self.delete_runs.bytes()
@@ -224,7 +218,6 @@ impl AnyMemtable {
     pub fn len(&self) -> usize {
         let inserted = match &self.entries {
             Entries::Wide(table) => table.len(),
-            Entries::SkipList(list) => list.len(),
             Entries::Sorted(batch) => batch.len(),
         };
         inserted + self.delete_runs.len()
@@ -239,7 +232,6 @@ impl AnyMemtable {
     pub(in crate::lsm) fn downgrade(&self) -> Weak<dyn Send + Sync> {
         match &self.entries {
             Entries::Wide(table) => Arc::<WideTable>::downgrade(table),
-            Entries::SkipList(list) => Arc::<SkipList>::downgrade(list),
             Entries::Sorted(batch) => Arc::<SortedBatch>::downgrade(batch),
         }
     }
@@ -247,14 +239,5 @@ impl AnyMemtable {
     /// Returns true if both handles refer to the same memtable.
     pub fn is(&self, other: &AnyMemtable) -> bool {
         Arc::ptr_eq(&self.ranges, &other.ranges)
-    }
-}
-
-/// Inserts an entry into `memtable`, and builds its deferred `filter` once the memtable is large enough.
-#[inline]
-fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, key: &[u8], tag: Tag, value: &[u8]) {
-    memtable.insert(key, tag, value);
-    if let Some(filter) = filter {
-        filter.fill_if_due(memtable.bytes(), || memtable.iter());
     }
 }

@@ -393,7 +393,7 @@ mod tests {
     use crate::base::key::ValueKind;
     use crate::env::StdEnv;
     use crate::lsm::data::internal_iterator::testing::Counting;
-    use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+    use crate::lsm::data::memtable::AnyMemtable;
     use proptest::prelude::*;
 
     fn key(number: u64) -> Vec<u8> {
@@ -436,45 +436,39 @@ mod tests {
 
     #[test]
     fn entries_covered_by_their_own_memtable_are_skipped_by_seeking() {
-        for kind in [MemtableKind::Wide, MemtableKind::SkipList] {
-            let memtable = AnyMemtable::new(&StdEnv, kind, 1 << 20);
-            let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
-            for number in 0..10_000 {
-                put(number, 1 + number);
-            }
+        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
+        let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
+        for number in 0..10_000 {
+            put(number, 1 + number);
+        }
 
-            delete(&memtable, 100..9_900, 10_001);
-            put(20, 10_002);
-            for backward in [false, true] {
-                let (found, moves) = visible_entries(&memtable, 10_002, backward);
-                assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
-            }
+        delete(&memtable, 100..9_900, 10_001);
+        put(20, 10_002);
+        for backward in [false, true] {
+            let (found, moves) = visible_entries(&memtable, 10_002, backward);
+            assert!(found.len() == 201 && moves < 201 + 20, "{moves} moves for {} entries", found.len());
+        }
 
-            for number in 5_000..5_003 {
-                put(number, number + 5_003);
-            }
-            for backward in [false, true] {
-                let (found, moves) = visible_entries(&memtable, 10_005, backward);
-                assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
-                assert_eq!(
-                    visible_entries(&memtable, 10_000, backward).0.len(),
-                    10_000,
-                    "an older reader sees them all"
-                );
-            }
+        for number in 5_000..5_003 {
+            put(number, number + 5_003);
+        }
+        for backward in [false, true] {
+            let (found, moves) = visible_entries(&memtable, 10_005, backward);
+            assert!(found.len() == 204 && moves < 204 + 40, "{moves} moves for {} entries", found.len());
+            assert_eq!(visible_entries(&memtable, 10_000, backward).0.len(), 10_000, "an older reader sees them all");
+        }
 
-            put(101, 10_006);
-            put(9_898, 10_007);
-            for backward in [false, true] {
-                let (found, moves) = visible_entries(&memtable, 10_007, backward);
-                assert!(found.len() == 206 && moves < 206 + 80, "{moves} moves for {} entries", found.len());
-            }
+        put(101, 10_006);
+        put(9_898, 10_007);
+        for backward in [false, true] {
+            let (found, moves) = visible_entries(&memtable, 10_007, backward);
+            assert!(found.len() == 206 && moves < 206 + 80, "{moves} moves for {} entries", found.len());
         }
     }
 
     #[test]
     fn a_bounded_scan_skips_nothing_outside_its_bounds() {
-        let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
         let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
         for number in 0..10_000 {
             put(number, 1 + number);
@@ -507,7 +501,7 @@ mod tests {
             operations in prop::collection::vec((0u64..120, 0u64..90, 0u8..12), 1..400),
             readers in prop::collection::vec(0u64..400, 3),
         ) {
-            let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+            let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
             let mut puts = Vec::new();
             let mut deletes = Vec::new();
             for (at, (number, len, kind)) in operations.iter().enumerate() {

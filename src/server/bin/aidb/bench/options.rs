@@ -2,7 +2,7 @@
 
 use super::workload::Workload;
 use aidb_engine::env::{StdEnv, memory_limit};
-use aidb_engine::{Compression, Durability, MemtableKind, Options as EngineOptions};
+use aidb_engine::{Compression, Durability, Options as EngineOptions};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
@@ -77,9 +77,6 @@ pub(crate) struct Options {
     /// Memtable size in bytes [default: chosen by the engine].
     #[arg(long)]
     pub memtable_bytes: Option<usize>,
-    /// Memtable data structure [default: chosen by the engine].
-    #[arg(long, value_enum)]
-    pub memtable: Option<Memtable>,
     /// Compression of table blocks [default: chosen by the engine].
     #[arg(long, value_enum)]
     pub compression: Option<BlockCompression>,
@@ -127,15 +124,6 @@ impl WriteDurability {
             WriteDurability::Sync => "sync",
         }
     }
-}
-
-/// How memtables are built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Memtable {
-    /// A B+tree of wide nodes.
-    Wide,
-    /// A skip list.
-    SkipList,
 }
 
 /// How table blocks are compressed.
@@ -187,12 +175,6 @@ impl Options {
             options.memtable_bytes = bytes;
         }
 
-        if let Some(memtable) = self.memtable {
-            options.memtable = match memtable {
-                Memtable::Wide => MemtableKind::Wide,
-                Memtable::SkipList => MemtableKind::SkipList,
-            };
-        }
 
         if let Some(bits) = self.filter_bits {
             options.filter_bits_per_key = bits;

@@ -37,7 +37,7 @@
 //! **Writers.** `insert` assumes a single writer and panics if it detects another (see `writer`). Ascending keys are
 //! appended to the last leaf without a search and fill leaves completely. Concurrent inserts are in `shared`.
 //!
-//! **Tests** compare the table against a sorted vector and the skip list, and run readers concurrently with the writer.
+//! **Tests** compare the table against a sorted vector, and run readers concurrently with the writer.
 //! The loom models use three-entry nodes; `model` has the command that runs them.
 //!
 //! Each split, about one per seven entries, abandons a 192-byte node. In return, readers never have to restart.
@@ -58,7 +58,7 @@ pub use cursor::WideIterator;
 use super::any::PlantedBugs;
 use super::filter::MemtableFilter;
 use super::sync::{AtomicU64, Ordering};
-use super::{ChunkPool, Memtable, PREFETCHED_TOGETHER_MAX};
+use super::{ChunkPool, PREFETCHED_TOGETHER_MAX};
 use crate::base::key::{SeqNum, Tag};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
@@ -260,17 +260,21 @@ fn unpack(root: u64) -> (u32, u32) {
     (root as u32, (root >> 32) as u32)
 }
 
-impl Memtable for WideTable {
-    type Iter = WideIterator;
-
+impl WideTable {
+    /// Prefetches the memory that an upcoming [`insert`](Self::insert) of `key` will touch.
     #[inline]
-    fn prefetch(&self, key: &[u8]) {
+    pub fn prefetch(&self, key: &[u8]) {
         if let Some(filter) = &self.filter {
             filter.fetch(key);
         }
     }
 
-    fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
+    /// Adds an entry.
+    ///
+    /// # Panics
+    /// If another thread is inserting, if the internal key is present, or if key or value exceed
+    /// [`limits`](crate::base::limits).
+    pub fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
         if let Some(filter) = &self.filter {
             // Update the filter first, so that it never rejects an entry that readers can see.
             filter.insert(key);
@@ -278,7 +282,8 @@ impl Memtable for WideTable {
         Writer::begin(self).insert(&Target { key, tag }, value);
     }
 
-    fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
+    /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
+    pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
         if self.filter.as_ref().is_some_and(|filter| !filter.may_contain(key)) {
             return None;
         }
@@ -287,15 +292,17 @@ impl Memtable for WideTable {
         (entry.key() == key).then(|| (entry.tag(), entry.value()))
     }
 
-    fn iter(self: &Arc<Self>) -> WideIterator {
+    /// Returns a cursor, which keeps the memtable alive. It also sees entries inserted after its creation.
+    pub fn iter(self: &Arc<Self>) -> WideIterator {
         WideIterator::new(self)
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the memory used by the entries and the tree, in bytes.
+    pub fn bytes(&self) -> usize {
         self.store.bytes()
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.writing.len.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

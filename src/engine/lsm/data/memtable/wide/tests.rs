@@ -1,10 +1,9 @@
-//! Compares the wide memtable with the skip list step by step, and runs readers alongside the writer.
+//! Compares the wide memtable with a sorted vector step by step, and runs readers alongside the writer.
 
 use super::*;
 use crate::base::hash::hash64;
 use crate::base::key::{ValueKind, compare};
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::memtable::SkipList;
 use std::sync::atomic::{AtomicUsize, Ordering as Plain};
 
 fn put(seq: u64) -> Tag {
@@ -67,9 +66,12 @@ impl KeyShape {
     }
 }
 
+type Entry = (Vec<u8>, Tag, Vec<u8>);
+
+#[derive(Default)]
 struct Pair {
     wide: Arc<WideTable>,
-    list: Arc<SkipList>,
+    sorted: Vec<Entry>,
     keys: Vec<Vec<u8>>,
 }
 
@@ -81,7 +83,7 @@ impl Pair {
         let tag = Tag::new(SeqNum(seq), kind);
         let value = vec![seq as u8; rng.below(20) as usize];
         self.wide.insert(&key, tag, &value);
-        self.list.insert(&key, tag, &value);
+        self.sorted.insert(self.rank(&key, tag, false), (key.clone(), tag, value));
         self.keys.push(key);
     }
 
@@ -93,72 +95,85 @@ impl Pair {
         }
     }
 
-    fn assert_same_contents(&self) {
-        let mut wide = self.wide.iter();
-        let mut list = self.list.iter();
-        for backwards in [false, true] {
-            let start = |iter: &mut dyn InternalIterator| {
-                if backwards { iter.seek_to_last() } else { iter.seek_to_first() }.unwrap();
-            };
-            start(&mut wide);
-            start(&mut list);
-            let mut seen = 0;
-            while assert_same_entry(&wide, &list) {
-                seen += 1;
-                if backwards { wide.prev() } else { wide.next() }.unwrap();
-                if backwards { list.prev() } else { list.next() }.unwrap();
-            }
-            assert_eq!(seen, self.keys.len());
-        }
+    /// Returns the number of entries before the given one, which itself counts if `is_inclusive`.
+    fn rank(&self, key: &[u8], tag: Tag, is_inclusive: bool) -> usize {
+        self.sorted.partition_point(|entry| match compare((&entry.0, entry.1), (key, tag)) {
+            std::cmp::Ordering::Equal => is_inclusive,
+            order => order.is_lt(),
+        })
+    }
 
-        assert_eq!(self.wide.len(), self.list.len());
+    fn before(&self, rank: usize) -> Option<&Entry> {
+        self.sorted[..rank].last()
+    }
+
+    fn assert_same_value(&self, key: &[u8], seq: SeqNum) {
+        let found = self.sorted.get(self.rank(key, Tag::seek(seq), false)).filter(|entry| entry.0 == key);
+        assert_eq!(self.wide.get(key, seq), found.map(|entry| (entry.1, &entry.2[..])), "{key:?} at {seq}");
+    }
+
+    fn assert_same_contents(&self) {
+        let mut cursor = self.wide.iter();
+        cursor.seek_to_first().unwrap();
+        for expected in &self.sorted {
+            assert_eq!(entry_at(&cursor).as_ref(), Some(expected));
+            cursor.next().unwrap();
+        }
+        assert!(!cursor.valid());
+
+        cursor.seek_to_last().unwrap();
+        for expected in self.sorted.iter().rev() {
+            assert_eq!(entry_at(&cursor).as_ref(), Some(expected));
+            cursor.prev().unwrap();
+        }
+        assert!(!cursor.valid());
+
+        assert_eq!(self.wide.len(), self.sorted.len());
         for (at, key) in self.keys.iter().enumerate() {
             for seq in [at as u64, at as u64 + 1, SeqNum::MAX.0] {
-                assert_eq!(self.wide.get(key, SeqNum(seq)), self.list.get(key, SeqNum(seq)), "{key:?} at {seq}");
+                self.assert_same_value(key, SeqNum(seq));
             }
         }
     }
 }
 
-/// Asserts that two cursors are on the same entry. Returns false if both are invalid.
-fn assert_same_entry(a: &dyn InternalIterator, b: &dyn InternalIterator) -> bool {
-    assert_eq!(a.valid(), b.valid());
-    if a.valid() {
-        assert_eq!((a.key(), a.tag(), a.value()), (b.key(), b.tag(), b.value()));
-    }
-    a.valid()
+fn entry_at(cursor: &dyn InternalIterator) -> Option<Entry> {
+    cursor.valid().then(|| (cursor.key().to_vec(), cursor.tag(), cursor.value().to_vec()))
 }
 
 #[test]
-fn agrees_with_the_skip_list_at_every_step() {
+fn agrees_with_a_sorted_vector_at_every_step() {
     const STEPS_MIN: u64 = if cfg!(miri) { 150 } else { 1500 };
     for seed in 0..crate::base::test_scale::scaled(14, 84) {
         let shape = SHAPES[seed as usize % SHAPES.len()];
         let mut rng = Rng(seed << 32);
-        let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
-        let mut cursors: Vec<_> = (0..3).map(|_| (pair.wide.iter(), pair.list.iter())).collect();
+        let mut pair = Pair::default();
+        let mut cursors: Vec<_> = (0..3).map(|_| (pair.wide.iter(), None::<Entry>)).collect();
         for _ in 0..STEPS_MIN + rng.below(STEPS_MIN) {
-            let number = rng.below(3) as usize;
+            let (cursor, expected) = &mut cursors[rng.below(3) as usize];
             let key = pair.random_key(shape, &mut rng);
             let seq = SeqNum(rng.below(pair.keys.len() as u64 + 2));
-            let (wide, list) = &mut cursors[number];
-            let mut both = |step: &dyn Fn(&mut dyn InternalIterator)| {
-                step(wide);
-                step(list);
-            };
+            let rank = |is_inclusive| expected.as_ref().map(|entry| pair.rank(&entry.0, entry.1, is_inclusive));
 
-            match rng.below(24) {
-                0 => both(&|iter| iter.seek(&key, Tag::seek(seq)).unwrap()),
-                1 => both(&|iter| iter.seek_for_prev(&key, put(seq.0)).unwrap()),
-                2 if rng.below(8) == 0 => both(&|iter| iter.seek_to_first().unwrap()),
-                3 if rng.below(8) == 0 => both(&|iter| iter.seek_to_last().unwrap()),
-                4..=7 => both(&|iter| iter.next().unwrap()),
-                8..=10 => both(&|iter| iter.prev().unwrap()),
-                11 => assert_eq!(pair.wide.get(&key, seq), pair.list.get(&key, seq), "{shape:?}: {key:?} at {seq}"),
-                _ => pair.insert(shape, &mut rng),
-            }
-            let (wide, list) = &cursors[number];
-            assert_same_entry(wide, list);
+            let (moved, entry) = match rng.below(24) {
+                0 => (cursor.seek(&key, Tag::seek(seq)), pair.sorted.get(pair.rank(&key, Tag::seek(seq), false))),
+                1 => (cursor.seek_for_prev(&key, put(seq.0)), pair.before(pair.rank(&key, put(seq.0), true))),
+                2 if rng.below(8) == 0 => (cursor.seek_to_first(), pair.sorted.first()),
+                3 if rng.below(8) == 0 => (cursor.seek_to_last(), pair.sorted.last()),
+                4..=7 => (cursor.next(), rank(true).and_then(|rank| pair.sorted.get(rank))),
+                8..=10 => (cursor.prev(), rank(false).and_then(|rank| pair.before(rank))),
+                11 => {
+                    pair.assert_same_value(&key, seq);
+                    (Ok(()), expected.as_ref())
+                }
+                _ => {
+                    pair.insert(shape, &mut rng);
+                    (Ok(()), expected.as_ref())
+                }
+            };
+            moved.unwrap();
+            *expected = entry.cloned();
+            assert_eq!(entry_at(cursor), *expected, "{shape:?}");
         }
         pair.assert_same_contents();
     }
@@ -166,10 +181,10 @@ fn agrees_with_the_skip_list_at_every_step() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn agrees_with_the_skip_list_when_deep() {
+fn agrees_with_a_sorted_vector_when_deep() {
     for shape in SHAPES {
         let mut rng = Rng(7 << 40);
-        let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
+        let mut pair = Pair::default();
         for _ in 0..12_000 {
             pair.insert(shape, &mut rng);
         }
@@ -180,17 +195,17 @@ fn agrees_with_the_skip_list_when_deep() {
 }
 
 #[test]
-fn takes_little_more_memory_than_the_skip_list() {
+fn takes_little_more_memory_than_its_entries() {
     for shape in [KeyShape::Scattered, KeyShape::Ascending] {
         let wide = WideTable::new();
-        let list = SkipList::new();
+        let mut entry_bytes = 0;
         let mut rng = Rng(3);
         for seq in 1..=20_000 {
             let key = shape.key(&mut rng, seq);
             wide.insert(&key, put(seq), &[7; 100]);
-            list.insert(&key, put(seq), &[7; 100]);
+            entry_bytes += key.len() + 8 + 100;
         }
-        assert!(wide.bytes() * 4 < list.bytes() * 5, "{shape:?}: {} and {} bytes", wide.bytes(), list.bytes());
+        assert!(wide.bytes() * 5 < entry_bytes * 7, "{shape:?}: {} bytes for {entry_bytes}", wide.bytes());
     }
 }
 

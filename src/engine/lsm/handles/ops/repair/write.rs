@@ -184,7 +184,6 @@ impl<E: Env> RepairWriter<'_, E> {
             return Ok(operations);
         }
 
-        let kind = self.options.memtable;
         let bytes_max = self.options.memtable_bytes;
         let mut last = SeqNum(0);
         let mut keep = |seq: SeqNum, operation: Operation<'_>| {
@@ -200,7 +199,7 @@ impl<E: Env> RepairWriter<'_, E> {
 
             let memtables = operations.entry(keyspace).or_default();
             if memtables.last().is_none_or(|last: &AnyMemtable| last.bytes() >= bytes_max) {
-                memtables.push(AnyMemtable::new(self.env, kind, bytes_max));
+                memtables.push(AnyMemtable::new(self.env, bytes_max));
             }
             let memtable = memtables.last().expect("pushed above");
             memtable.insert(operation.key, Tag::new(seq, operation.kind), operation.value);

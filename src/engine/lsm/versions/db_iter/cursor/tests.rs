@@ -4,7 +4,7 @@ use super::*;
 use crate::env::StdEnv;
 use crate::lsm::config::merge::{Append, Merger};
 use crate::lsm::data::internal_iterator::testing::Counting;
-use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
+use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::{Layer, uncovered};
 use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ struct CountingMemtable {
 
 impl CountingMemtable {
     fn new() -> CountingMemtable {
-        let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
+        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
         CountingMemtable { memtable, moves: Arc::default(), skip_ranges: Arc::new(SkipRanges::new()), seq: 0 }
     }
 
