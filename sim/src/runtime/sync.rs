@@ -14,6 +14,7 @@ use crate::runtime::scheduler::{Process, Reason};
 use crate::runtime::tasks::{blocking_fiber, fiber_or_task, refuse_blocking};
 use crate::runtime::world::{Caller, World, caller, outside};
 use aidb::env::{EnvCondvar, EnvJoin};
+use lock_api::GuardNoSend;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
@@ -172,24 +173,25 @@ impl Lock {
 pub struct SimRawMutex(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: at most one holder")]
-// SAFETY: `lock` returns, and `try_lock` returns true, only after a successful compare-and-exchange from `FREE`. The
+// SAFETY: `lock` returns, and `try_lock` succeeds, only after a successful compare-and-exchange from `FREE`. The
 // exception is a dying fiber, but then every other fiber in its process is dead or dying too, and runs again only to be
 // dropped.
 unsafe impl lock_api::RawMutex for SimRawMutex {
     const INIT: SimRawMutex = SimRawMutex(Lock::new());
-    type GuardMarker = lock_api::GuardNoSend;
+    type Guard = GuardNoSend;
 
     #[track_caller]
-    fn lock(&self) {
+    fn lock(&self) -> GuardNoSend {
         self.0.lock(Mode::Mutex);
+        GuardNoSend::default()
     }
 
     #[track_caller]
-    fn try_lock(&self) -> bool {
-        self.0.try_lock(Mode::Mutex)
+    fn try_lock(&self) -> Option<GuardNoSend> {
+        self.0.try_lock(Mode::Mutex).then(GuardNoSend::default)
     }
 
-    unsafe fn unlock(&self) {
+    unsafe fn unlock(&self, _: GuardNoSend) {
         self.0.unlock(Mode::Mutex);
     }
 
@@ -206,38 +208,45 @@ pub struct SimRawRwLock(Lock);
 // SAFETY: as with `SimRawMutex`, the lock is acquired by a compare-and-exchange from a compatible state.
 unsafe impl lock_api::RawRwLock for SimRawRwLock {
     const INIT: SimRawRwLock = SimRawRwLock(Lock::new());
-    type GuardMarker = lock_api::GuardNoSend;
+    type SharedGuard = GuardNoSend;
+    type ExclusiveGuard = GuardNoSend;
 
     #[track_caller]
-    fn lock_shared(&self) {
+    fn lock_shared(&self) -> GuardNoSend {
         self.0.lock(Mode::Read);
+        GuardNoSend::default()
     }
 
     #[track_caller]
-    fn try_lock_shared(&self) -> bool {
-        self.0.try_lock(Mode::Read)
+    fn try_lock_shared(&self) -> Option<GuardNoSend> {
+        self.0.try_lock(Mode::Read).then(GuardNoSend::default)
     }
 
-    unsafe fn unlock_shared(&self) {
+    unsafe fn unlock_shared(&self, _: GuardNoSend) {
         self.0.unlock(Mode::Read);
     }
 
     #[track_caller]
-    fn lock_exclusive(&self) {
+    fn lock_exclusive(&self) -> GuardNoSend {
         self.0.lock(Mode::Write);
+        GuardNoSend::default()
     }
 
     #[track_caller]
-    fn try_lock_exclusive(&self) -> bool {
-        self.0.try_lock(Mode::Write)
+    fn try_lock_exclusive(&self) -> Option<GuardNoSend> {
+        self.0.try_lock(Mode::Write).then(GuardNoSend::default)
     }
 
-    unsafe fn unlock_exclusive(&self) {
+    unsafe fn unlock_exclusive(&self, _: GuardNoSend) {
         self.0.unlock(Mode::Write);
     }
 
     fn is_locked(&self) -> bool {
         self.0.state.load(Relaxed) != FREE
+    }
+
+    fn is_locked_exclusive(&self) -> bool {
+        self.0.state.load(Relaxed) == WRITER
     }
 }
 

@@ -118,20 +118,11 @@ impl Arena {
         self.bytes.0.load(Ordering::Relaxed)
     }
 
-    /// Allocates `bytes` of uninitialised memory aligned to [`ALIGN`], which stays valid until the arena is dropped.
+    /// Allocates `bytes` of uninitialised memory aligned to `align`, which stays valid until the arena is dropped. Also
+    /// returns an address that [`at`](Self::at) can resolve.
     ///
     /// # Safety
-    /// Calls to `alloc` and `alloc_at` on this arena must not overlap: each must happen after the previous one.
-    pub(super) unsafe fn alloc(&self, bytes: usize) -> NonNull<u8> {
-        // SAFETY: `alloc_at` has the same contract as this function.
-        unsafe { self.alloc_at(bytes, ALIGN) }.1
-    }
-
-    /// Like [`alloc`](Self::alloc), but aligns to `align` and also returns an address that [`at`](Self::at) can
-    /// resolve.
-    ///
-    /// # Safety
-    /// Same as `alloc`.
+    /// Calls on this arena must not overlap: each must happen after the previous one.
     pub(super) unsafe fn alloc_at(&self, bytes: usize, align: usize) -> (ArenaRef, NonNull<u8>) {
         assert!((ALIGN..=ALIGN_MAX).contains(&align) && align.is_power_of_two());
         let bytes = bytes.max(1).next_multiple_of(ALIGN);
@@ -313,7 +304,7 @@ mod tests {
             let arena = Arena::new();
             arena.use_pool(&pool);
             // SAFETY: the test is single-threaded. The chunk is mapped, so its first byte is initialised.
-            let uses = unsafe { arena.alloc(CHUNK_BYTES_MAX).as_mut() };
+            let uses = unsafe { arena.alloc_at(CHUNK_BYTES_MAX, ALIGN).1.as_mut() };
             *uses += 1;
             *uses
         };
@@ -343,7 +334,7 @@ mod tests {
         let arena = Arena::new();
         for _ in 0..4000 {
             // SAFETY: the test is single-threaded.
-            unsafe { arena.alloc(3000) };
+            unsafe { arena.alloc_at(3000, ALIGN) };
         }
         // SAFETY: the test is single-threaded.
         let chunks = unsafe { (*arena.chunks.get()).all.len() };

@@ -691,7 +691,7 @@ mod tests {
         block.finish(&mut payload);
         let mut sealed = Vec::new();
         seal(&mut sealed, 1, 0, crate::lsm::data::table::Compression::None, &payload);
-        let hex: String = sealed[..sealed.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&sealed[..sealed.len() - 4]);
         assert_eq!(
             hex,
             "0100010000000000".to_owned() + "61" + "6c" + "0000" + "0105000000000000" + "00" + "31" + "00" + "16000000"
