@@ -820,7 +820,7 @@ fn features(line: &str) -> Option<(&str, &str)> {
 fn the_suite_under_madsim_has_the_features_of_the_library() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
     let own = manifest("Cargo.toml") + &manifest("src/consensus/Cargo.toml");
-    let there = manifest("tests/front/madsim/Cargo.toml") + &manifest("tests/front/madsim/cluster/Cargo.toml");
+    let there = manifest("tests/front/madsim/Cargo.toml") + &manifest("tests/front/madsim/consensus/Cargo.toml");
     let differs =
         |(name, list): &(&str, &str)| own.lines().filter_map(features).any(|own| own.0 == *name && own.1 != *list);
     let offences: Vec<String> = there
@@ -879,7 +879,8 @@ fn every_workflow_job_has_a_timeout() {
 #[test]
 fn cargo_run_starts_the_server() {
     let manifest = |dir: &&str| fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-    let all: String = [".", "sim", "sim/node", "tests/front"].iter().chain(LOWER_CRATES).map(manifest).collect();
+    let all: String =
+        [".", "src/server", "sim", "sim/node", "tests/front"].iter().chain(LOWER_CRATES).map(manifest).collect();
     let named: Vec<&str> = all.lines().filter(|line| line.starts_with("default-run")).collect();
     assert_eq!(named, ["default-run = \"aikv\""]);
 }
@@ -1000,7 +1001,7 @@ use aidb_engine::env::*;"
     assert_eq!(unchecked("//! **Invariant:** it holds. **Asserted in** `f`.\nfn f() {}\nfn g() { assert!(true) }"), 1);
     assert_eq!(unchecked("//! **Invariant:** it holds. **No checker:** no test sees it."), 0);
     let format = planted("src/engine/lsm/files/cold/format.rs", "");
-    assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
+    assert_eq!(["", "use aidb_engine::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
     let page = "## A `b`, c\n[1](#a-b-c) [2](#d) [3](../README.md#quick-start) [4](../README.md#d) [5](none.md)";
     assert_eq!(broken_links(&planted("docs/x.md", page)).len(), 3);

@@ -221,7 +221,7 @@ mod tests {
     fn encoding_matches_documented_example() {
         let mut data = begin_entry();
         put_write(&mut data, Write::Put(b"k", b"v"));
-        let hex: String = data.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&data);
         assert_eq!(hex, "01  01 01000000 01000000 6b 76".replace(' ', ""));
     }
 

@@ -64,4 +64,4 @@ pub use node::Node;
 pub use planted::PLANTED_BUGS;
 pub(crate) use replica::PositionedWrites;
 pub use replica::ReplicaStore;
-pub use stopped::{Stopped, find_node};
+pub use stopped::{ReplicaData, Stopped, find_node};

@@ -28,6 +28,9 @@ use std::sync::Arc;
 /// The node's data subdirectory within the server directory.
 const NODE_DIR: &str = "cluster";
 
+/// A replica's data and its last entry.
+pub type ReplicaData = (Arc<dyn Store>, EntryId);
+
 /// A read-only view of a stopped node's data, including log entries that were not yet applied.
 pub struct Stopped<E: Env> {
     engine: Engine<E>,
@@ -114,7 +117,7 @@ impl<E: Env> Stopped<E> {
     ///
     /// # Errors
     /// The nodes belong to different clusters.
-    pub fn latest(nodes: &[Stopped<E>]) -> Result<Vec<Option<(Arc<dyn Store>, EntryId)>>> {
+    pub fn latest(nodes: &[Stopped<E>]) -> Result<Vec<Option<ReplicaData>>> {
         Stopped::check_same_cluster(nodes)?;
         let all = Vec::from_iter(nodes);
         let data_groups = nodes.first().map_or(0, |node| node.data_groups);
@@ -122,7 +125,7 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.
-    pub(super) fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
+    pub(super) fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<ReplicaData> {
         let mut replicas: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
         replicas.order_by_key(|(_, copy)| (copy.last.term, copy.last.index));

@@ -5,6 +5,7 @@
 //! other by the initial list. Host names are resolved on each connection attempt, so a named node can change its IP
 //! address. A node without a name announces its new address instead (see `addresses`).
 
+use jiff::Timestamp;
 use std::fmt::Write as _;
 
 use super::address::ListedNode;
@@ -43,23 +44,8 @@ pub struct NodeList {
 
 /// Formats a Unix timestamp in milliseconds as a date, such as `2027-01-31`.
 fn format_date(ms: u64) -> String {
-    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let mut day = ms / 86_400_000;
-    let mut year = 1970;
-    let mut month = 1;
-    while day >= 365 + u64::from(is_leap(year)) {
-        day -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-
-    for days in [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if day < days {
-            break;
-        }
-        day -= days;
-        month += 1;
-    }
-    format!("{year}-{month:02}-{:02}", day + 1)
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX).strftime("%F").to_string()
 }
 
 impl NodeList {

@@ -263,7 +263,7 @@ mod tests {
     fn encoding_matches_documented_example() {
         let mut out = Vec::new();
         assert_eq!(put_entries(&mut out, GroupId(1), 1, &[entry(2, 1, b"hi")]), [41]);
-        let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&out);
         let example = "01000000 02 000000 0100000000000000 0200000000000000 01000000 0100000000000000 00 02000000 6869";
         assert_eq!(hex, example.replace(' ', ""));
     }

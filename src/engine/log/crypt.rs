@@ -160,15 +160,8 @@ impl fmt::Debug for KeyRing {
 /// Parses a key ID followed by 64 hex digits.
 fn parse_key_line(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
     let (number, digits) = line.trim().split_once(char::is_whitespace)?;
-    let digits = digits.trim_start().as_bytes();
     let mut key = [0; KEY_BYTES];
-    if digits.len() != 2 * key.len() {
-        return None;
-    }
-    for (byte, pair) in key.iter_mut().zip(digits.as_chunks::<2>().0) {
-        let digit = |at: usize| char::from(pair[at]).to_digit(16);
-        *byte = (digit(0)? << 4 | digit(1)?) as u8;
-    }
+    hex::decode_to_slice(digits.trim_start(), &mut key).ok()?;
     Some((number.parse().ok()?, key))
 }
 
@@ -362,7 +355,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn bytes(hex: &str) -> Vec<u8> {
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+        hex::decode(hex).unwrap()
     }
 
     fn ring() -> KeyRing {

@@ -61,25 +61,15 @@ impl ReplicationId {
 
     /// Parses an ID from 40 hexadecimal digits.
     pub fn parse(text: &[u8]) -> Option<ReplicationId> {
-        let digit = |byte: u8| Some(char::from(byte).to_digit(16)? as u8);
-        let (pairs, rest) = text.as_chunks::<2>();
         let mut id = [0; ID_BYTES];
-        if pairs.len() != ID_BYTES || !rest.is_empty() {
-            return None;
-        }
-        for (byte, [high, low]) in id.iter_mut().zip(pairs) {
-            *byte = digit(*high)? << 4 | digit(*low)?;
-        }
+        hex::decode_to_slice(text, &mut id).ok()?;
         Some(ReplicationId(id))
     }
 }
 
 impl fmt::Display for ReplicationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in &self.0 {
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        f.write_str(&hex::encode(self.0))
     }
 }
 

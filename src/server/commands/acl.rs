@@ -9,7 +9,7 @@ use crate::clients::state_charge::TOO_MANY_DEFINITIONS;
 use crate::user::commands::category_of;
 use crate::user::selector::Selector;
 use crate::user::set::is_name;
-use crate::user::{DEFAULT, RULE_BYTES, User, hex};
+use crate::user::{DEFAULT, RULE_BYTES, User};
 use aidb_engine::env::Env;
 use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
 use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
@@ -211,7 +211,7 @@ fn get_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     out.bulk(b"passwords");
     out.array(user.passwords.len());
     for hash in &user.passwords {
-        out.bulk(hex(hash).as_bytes());
+        out.bulk(hex::encode(hash).as_bytes());
     }
 
     put_selector(out, &user.selectors[0]);

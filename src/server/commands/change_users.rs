@@ -11,8 +11,8 @@ use crate::Server;
 use crate::auth::users::Users;
 use crate::error::ReplyError;
 use crate::host::run_blocking;
+use crate::user::hash;
 use crate::user::set::{UserSet, format_lines, parse_shared};
-use crate::user::{hash, hex};
 
 /// Returns the comment line holding a request's hash, or nothing for an empty request.
 fn request_comment(request: &[&[u8]]) -> Vec<u8> {
@@ -20,7 +20,7 @@ fn request_comment(request: &[&[u8]]) -> Vec<u8> {
         return Vec::new();
     }
     let hashes: Vec<u8> = request.iter().flat_map(|word| hash(word)).collect();
-    format!("# {}\n", hex(&hash(&hashes))).into_bytes()
+    format!("# {}\n", hex::encode(hash(&hashes))).into_bytes()
 }
 
 /// Serializes users, and fails unless the text parses back to the same users.

@@ -150,7 +150,7 @@ fn reload(state: &mut SessionState, options: &[&[u8]]) -> Flow {
 
 fn reply_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
     match digest {
-        Ok(digest) => state.out.simple(&digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        Ok(digest) => state.out.simple(&hex::encode(digest)),
         Err(error) => state.out.error(Failure::Store(error).text().as_bytes()),
     }
 }

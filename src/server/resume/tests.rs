@@ -106,7 +106,7 @@ fn formats_match_their_golden_bytes() {
     let mut lines = Vec::new();
     for (name, bytes) in samples() {
         assert!(check_resume_formats(&bytes) > 0, "{name}");
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         lines.push(format!("{name} = {hex}"));
     }
     lines.push(format!("offer = {SHARED_LINK}"));

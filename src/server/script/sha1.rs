@@ -1,17 +1,10 @@
 //! SHA-1 (FIPS 180-4) for the script digests that clients use. It serves no security purpose.
 
-use std::fmt::Write;
-
 use sha1::{Digest, Sha1};
 
 /// Returns the digest of `text` as 40 hexadecimal digits.
 pub(super) fn hex(text: &[u8]) -> String {
-    let digest = Sha1::digest(text);
-    let mut digits = String::with_capacity(2 * digest.len());
-    for byte in digest {
-        write!(digits, "{byte:02x}").expect("writing to a String cannot fail");
-    }
-    digits
+    hex::encode(Sha1::digest(text))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(super) struct Summary {
 impl Summary {
     fn of(certificate: &Certificate, all: &[CertificateDer<'_>]) -> Summary {
         let certificate = certificate.tbs_certificate();
-        let serial = certificate.serial_number().as_bytes().iter().map(|byte| format!("{byte:02X}")).collect();
+        let serial = hex::encode_upper(certificate.serial_number().as_bytes());
         let hash = all.iter().fold(0, |hash, der| hash64(der, hash));
         Summary { serial, ends: certificate.validity().not_after.to_unix_duration().as_secs(), hash }
     }

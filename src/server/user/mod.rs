@@ -61,11 +61,6 @@ pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 
-/// Formats bytes as hexadecimal.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 impl User {
     /// Creates a disabled user with no permissions, other than all channels if `all_channels` is set.
     pub(crate) fn new(name: &[u8], all_channels: bool) -> User {
@@ -173,7 +168,7 @@ impl User {
     pub(crate) fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
         for hash in &self.passwords {
-            text.extend_from_slice(format!(" #{}", hex(hash)).as_bytes());
+            text.extend_from_slice(format!(" #{}", hex::encode(hash)).as_bytes());
         }
         for (number, selector) in self.selectors.iter().enumerate() {
             text.extend_from_slice(if number == 0 { b" " } else { b" (" });

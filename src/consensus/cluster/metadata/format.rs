@@ -207,7 +207,7 @@ mod tests {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(2), 1);
         metadata.groups[0].home = NodeId(2);
         let value = &encode(&metadata)[&[GROUP, &1u32.to_le_bytes()].concat()];
-        let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(value);
         assert_eq!(hex, "0200 02 0100000000000000 0200000000000000 00".replace(' ', ""));
     }
 

@@ -459,7 +459,7 @@ mod tests {
     fn encoding_matches_documented_example() {
         let mut out = Vec::new();
         put_message(&mut out, GroupId(1), &vote());
-        let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&out);
         let example = "01000000 06 00 0000 0200000000000000 0100000000000000 0500000000000000";
         assert_eq!(hex, example.replace(' ', ""));
     }

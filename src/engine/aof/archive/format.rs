@@ -561,7 +561,7 @@ mod tests {
         let source = include_str!("format.rs");
         let documented = source.lines().find_map(|line| line.strip_prefix("//! `")).unwrap_or_default();
         let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
-        assert_eq!(documented, bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+        assert_eq!(documented, hex::encode(bytes));
         let block = Block { offset: 128, stored_bytes: 5000, raw: true, crc: 0x0403_0201 };
         assert_eq!(decode_index(&index, &example(), 128 + 5000), Ok(vec![block]));
     }

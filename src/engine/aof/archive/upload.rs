@@ -178,7 +178,7 @@ pub struct Archiver<E: Env> {
 
 /// Returns the key prefix for log `log_id`.
 pub fn log_prefix(prefix: &str, log_id: &[u8; 16]) -> String {
-    let hex: String = log_id.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(log_id);
     format!("{prefix}/{hex}/")
 }
 

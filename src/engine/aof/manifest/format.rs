@@ -216,7 +216,7 @@ mod tests {
         let attempt = Attempt { segment: 7, since: 5, status: AttemptStatus::Abandoned };
         let edits = [Edit::FirstId(300), Edit::Attempt { key: "k".into(), attempt }];
         let bytes = encode(&edits);
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         let source = include_str!("format.rs");
         let documented = source.lines().find_map(|line| line.strip_prefix("//! `01")).unwrap_or_default();
         let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();

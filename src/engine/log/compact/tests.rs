@@ -70,7 +70,7 @@ fn worked_example_is_in_the_documentation() {
     let frame = [&encode(&segment, fields)[..], b"\x01\x01k\x01v\0\0\0"].concat();
     let documented = include_str!("format.rs").lines().find_map(|line| line.strip_prefix("//! `")).unwrap();
     let documented: String = documented.chars().filter(char::is_ascii_hexdigit).collect();
-    assert_eq!(documented, frame.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    assert_eq!(documented, hex::encode(frame));
 }
 
 #[test]

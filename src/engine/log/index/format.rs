@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn worked_example_is_in_the_documentation() {
         let payload = example().encode(48);
-        let hex: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&payload);
         let source = include_str!("format.rs").replace("\n//! ", " ");
         let documented =
             source.split("a CRC-64 of 9: `").nth(1).and_then(|rest| rest.split('`').next()).unwrap_or_default();

@@ -12,7 +12,7 @@ const PREFIX: &str = "# password-history ";
 
 /// Returns what a backup stores for `history` and the ACL file `users`.
 pub fn join_history(history: &[u8], users: &[u8]) -> Vec<u8> {
-    let digits: String = history.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(history);
     [PREFIX.as_bytes(), digits.as_bytes(), b"\n", users].concat()
 }
 
@@ -21,8 +21,7 @@ pub fn split_history(stored: &[u8]) -> (Option<Vec<u8>>, &[u8]) {
     let split = || {
         let rest = stored.strip_prefix(PREFIX.as_bytes())?;
         let end = rest.iter().position(|byte| *byte == b'\n')?;
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let history = rest[..end].chunks(2).map(byte).collect::<Option<_>>()?;
+        let history = hex::decode(&rest[..end]).ok()?;
         Some((Some(history), &rest[end + 1..]))
     };
     split().unwrap_or((None, stored))

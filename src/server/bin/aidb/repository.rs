@@ -17,9 +17,11 @@ use aidb_redis::repository::restore::{
 use aidb_redis::repository::saved_history::{PASSWORD_HISTORY_FILE, split_history};
 use aidb_redis::repository::{ListedBackup, Repository, is_repository};
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::time::Duration;
+use tempfile::{Builder, TempDir};
 
 /// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,14 +67,14 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
 
 /// Creates a private directory in `TMPDIR`. If that variable is unset and `/tmp` is not writable, falls back to the
 /// working directory.
-fn create_scratch() -> Result<PathBuf, String> {
-    let name = format!("aidb-verify-{:016x}", StdEnv.rand_u64());
-    let create = |path: PathBuf| std::fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path);
+fn create_scratch() -> Result<TempDir, String> {
+    let create =
+        |root: &Path| Builder::new().prefix("aidb-verify-").permissions(Permissions::from_mode(0o700)).tempdir_in(root);
     let temp_root = std::env::temp_dir();
 
-    let mut created = create(temp_root.join(&name));
+    let mut created = create(&temp_root);
     if created.is_err() && std::env::var_os("TMPDIR").is_none() {
-        created = create(name.into()).or(created);
+        created = create(Path::new(".")).or(created);
     }
     created.map_err(|error| format!("cannot create a directory in {}: {error}; see TMPDIR", temp_root.display()))
 }
@@ -80,9 +82,8 @@ fn create_scratch() -> Result<PathBuf, String> {
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
     let backup = repository.backup(number).map_err(error_text)?;
     let scratch = create_scratch()?;
-    signals::exit_on_signal(Some(scratch.clone()))?;
-    let verified = with_progress("read", |progress| backup.verify(&scratch, progress));
-    let _ = std::fs::remove_dir_all(&scratch);
+    signals::exit_on_signal(Some(scratch.path().to_owned()))?;
+    let verified = with_progress("read", |progress| backup.verify(scratch.path(), progress));
     let keys = verified.map_err(|error| match error.kind() {
         ErrorKind::NoSpace => format!("{error}; TMPDIR needs space for {} bytes", backup.manifest.bytes()),
         _ => error_text(error),

@@ -15,6 +15,7 @@ use crate::error::{ServerError, failure};
 
 /// The byte order mark that Windows editors put at the start of UTF-8 text.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const INVALID_UTF16: &str = "invalid UTF-16 text: save it as UTF-8";
 
 /// Characters that end a line only in some programs.
 const AMBIGUOUS_LINE_ENDS: [(char, &str); 5] = [
@@ -54,8 +55,8 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err("this is UTF-32 text: save it as UTF-8".into());
         }
-        [0xff, 0xfe, units @ ..] => Cow::Owned(from_utf16(units, |[low, high]| (low, high))?),
-        [0xfe, 0xff, units @ ..] => Cow::Owned(from_utf16(units, |[high, low]| (low, high))?),
+        [0xff, 0xfe, units @ ..] => Cow::Owned(String::from_utf16le(units).or(Err(INVALID_UTF16))?.into_bytes()),
+        [0xfe, 0xff, units @ ..] => Cow::Owned(String::from_utf16be(units).or(Err(INVALID_UTF16))?.into_bytes()),
         _ => Cow::Borrowed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)),
     };
     let text = with_line_feeds(text);
@@ -63,19 +64,6 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
         return Err(failure!("line {}: found {found}; save the file as plain text in UTF-8", index + 1));
     }
     Ok(text)
-}
-
-fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec<u8>, ServerError> {
-    let (pairs, remainder) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs
-        .iter()
-        .map(|pair| low_and_high(*pair))
-        .map(|(low, high)| u16::from(low) | (u16::from(high) << 8))
-        .collect();
-    match String::from_utf16(&units) {
-        Ok(text) if remainder.is_empty() => Ok(text.into_bytes()),
-        _ => Err("invalid UTF-16 text: save it as UTF-8".into()),
-    }
 }
 
 /// Replaces each lone CR with LF.

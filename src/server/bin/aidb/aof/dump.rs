@@ -3,7 +3,7 @@
 use super::Output;
 use super::image::Image;
 use super::location::{Keys, error_text};
-use super::show::{hex, time};
+use super::show::time;
 use aidb_engine::aof::record::format::Records;
 use aidb_engine::log::FrameKind;
 use aidb_engine::log::compact::format::StoredHeader;
@@ -91,7 +91,7 @@ fn format_header(header: &SegmentHeader) -> String {
         "# segment {}, version {}, log {}, epoch {}, from lsn {}, id {}, {}, {key}\n# offset\tlsn\tkind\trecords\tid\ttime\tdurable\ttag\tbytes",
         header.segment_no,
         header.version_number(),
-        hex(&header.log_id),
+        hex::encode(header.log_id),
         header.epoch,
         header.base_lsn,
         header.base_id,
@@ -210,7 +210,7 @@ impl Dump<'_> {
         payload.extend_from_slice(stored.get(..frame.len as usize).unwrap_or_default());
         let payload = &payload[..];
         let show = |record: &[u8]| match self.payload_format {
-            Some(PayloadFormat::Hex) => hex(record),
+            Some(PayloadFormat::Hex) => hex::encode(record),
             _ => record.escape_ascii().to_string(),
         };
         if frame.kind != FrameKind::Data {

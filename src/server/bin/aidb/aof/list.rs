@@ -5,7 +5,7 @@
 
 use super::Output;
 use super::location::{error_text, with_log};
-use super::show::{hex, time};
+use super::show::time;
 use aidb_engine::aof::manifest::ManifestView;
 use aidb_engine::aof::{SegmentEntry, SegmentStatus};
 use aidb_engine::env::StdEnv;
@@ -169,7 +169,7 @@ impl Segment {
             "file_bytes": self.file_bytes,
             "epoch": header.epoch,
             "key_id": header.key_id,
-            "log_id": hex(&header.log_id),
+            "log_id": hex::encode(header.log_id),
         })
         .to_string()
     }

@@ -29,7 +29,7 @@ mod verify;
 
 use crate::output::Output;
 use clap::Subcommand;
-pub(crate) use show::{hex, time};
+pub(crate) use show::time;
 
 pub(crate) const HELP: &str = "Examples:
   seq 1000 | aidb aof append /data/log

@@ -5,7 +5,7 @@
 
 use super::Output;
 use super::location::{Archived, StoreLocation, error_text, existing};
-use super::show::{Format, hex, time};
+use super::show::{Format, time};
 use aidb_engine::aof::{Aof, AofConfig, CursorStart, RecordRef, Until};
 use aidb_engine::env::StdEnv;
 use aidb_engine::log::{Lsn, Visibility};
@@ -116,12 +116,12 @@ fn print(record: &RecordRef<'_>, format: Format, output: &mut Output) -> Result<
             output.bytes(bytes)?;
             output.bytes(b"\n")
         }
-        Format::Hex => output.line(&format!("{id}\t{lsn}\t{}\t{}", time(ts), hex(bytes))),
+        Format::Hex => output.line(&format!("{id}\t{lsn}\t{}\t{}", time(ts), hex::encode(bytes))),
         Format::Json => {
             let mut object = serde_json::json!({ "id": id, "lsn": lsn.0, "ts_us": ts, "tag": tag });
             match std::str::from_utf8(bytes) {
                 Ok(text) => object["text"] = text.into(),
-                Err(_) => object["hex"] = hex(bytes).into(),
+                Err(_) => object["hex"] = hex::encode(bytes).into(),
             }
             output.line(&object.to_string())
         }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 const MARKER: &str = "aidb-bench.marker";
 const STATE: &str = "aidb-bench.state";
@@ -40,18 +41,21 @@ impl State {
 /// A locked benchmark directory.
 pub(super) struct BenchDir {
     dir: PathBuf,
-    temporary: bool,
     _lock: StdDirLock,
+    temporary: Option<TempDir>,
 }
 
 impl BenchDir {
     /// Opens the directory in `options`, or creates a temporary one.
     pub(super) fn take(options: &Options) -> Result<BenchDir, String> {
-        let temporary = options.dir.is_none();
-        let dir = options.dir.clone().unwrap_or_else(|| {
-            let unique = format!("aidb-bench-{}-{:016x}", std::process::id(), StdEnv.rand_u64());
-            std::env::temp_dir().join(unique)
-        });
+        let (dir, temporary) = match &options.dir {
+            Some(dir) => (dir.clone(), None),
+            None => {
+                let created = TempDir::with_prefix("aidb-bench-");
+                let created = created.map_err(|error| format!("cannot create a directory: {error}; use --dir"))?;
+                (created.path().to_owned(), Some(created))
+            }
+        };
         let with_path = |error| format!("cannot use {}: {error}", dir.display());
         StdEnv.disk().create_dir_all(&dir).map_err(with_path)?;
         let names = StdEnv.disk().list(&dir).map_err(with_path)?;
@@ -99,7 +103,7 @@ impl BenchDir {
 
     /// Saves the ledger so that a later run can verify its reads.
     pub(super) fn save_state(&self, options: &Options, ledger: &Ledger) -> Result<(), String> {
-        if self.temporary {
+        if self.temporary.is_some() {
             return Ok(());
         }
         let mut bytes =
@@ -141,13 +145,5 @@ impl BenchDir {
             entries.iter().map(|entry| if entry.is_dir { dir_bytes(&dir.join(&entry.name)) } else { entry.bytes }).sum()
         }
         dir_bytes(&self.database())
-    }
-}
-
-impl Drop for BenchDir {
-    fn drop(&mut self) {
-        if self.temporary {
-            let _ = fs::remove_dir_all(&self.dir);
-        }
     }
 }

@@ -175,7 +175,6 @@ impl Options {
             options.memtable_bytes = bytes;
         }
 
-
         if let Some(bits) = self.filter_bits {
             options.filter_bits_per_key = bits;
         }

@@ -15,6 +15,7 @@ use aidb_engine::typed::transfer::{MapFormats, MapImport};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::path::{Path, PathBuf};
+use std::string::FromUtf16Error;
 
 pub(crate) const IMPORT_HELP: &str =
     "Entries replace those with the same key, and expired ones are skipped. A new map needs the header line that
@@ -145,27 +146,26 @@ fn open_input(path: &Path) -> io::Result<Box<dyn Input>> {
         io::stdin().read_to_end(&mut bytes)?;
     } else {
         let mut file = BufReader::new(File::open(path)?);
-        if path.is_file() && utf16_high_byte(file.fill_buf()?).is_none() {
+        if path.is_file() && utf16_decoder(file.fill_buf()?).is_none() {
             return Ok(Box::new(file));
         }
         file.read_to_end(&mut bytes)?;
     }
 
     // Windows PowerShell redirects output as UTF-16.
-    if let Some(high) = utf16_high_byte(&bytes) {
-        let unit = |pair: &[u8]| Some(u16::from(*pair.get(high)?) << 8 | u16::from(*pair.get(1 - high)?));
-        let text =
-            bytes.chunks(2).map(unit).collect::<Option<Vec<_>>>().and_then(|units| String::from_utf16(&units).ok());
-        bytes = text.ok_or_else(|| io::Error::other("invalid UTF-16; save the file as UTF-8"))?.into_bytes();
+    if let Some(decode) = utf16_decoder(&bytes) {
+        bytes = decode(&bytes).map_err(|_| io::Error::other("invalid UTF-16; save the file as UTF-8"))?.into_bytes();
     }
     Ok(Box::new(Cursor::new(bytes)))
 }
 
-/// If `start` is UTF-16, returns which byte of each pair is the high one.
-fn utf16_high_byte(start: &[u8]) -> Option<usize> {
+type Utf16Decoder = fn(&[u8]) -> Result<String, FromUtf16Error>;
+
+/// JSON starts with an ASCII character, which shows the byte order even without a mark.
+fn utf16_decoder(start: &[u8]) -> Option<Utf16Decoder> {
     match start {
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(0),
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(1),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(String::from_utf16be),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(String::from_utf16le),
         _ => None,
     }
 }

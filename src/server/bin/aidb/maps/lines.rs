@@ -11,7 +11,6 @@
 use super::json::{self, quote, unquote};
 use super::key_type::KeyType;
 use super::timestamp;
-use crate::aof::hex;
 use crate::output::{escape, unescape};
 use aidb_engine::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use aidb_engine::lsm::ttl::format::EXPIRY_BYTES;
@@ -85,10 +84,10 @@ pub(super) fn write_header(formats: &MapFormats, entries: Option<u64>) -> String
     ];
     fields.extend(formats.is_terminated.map(|is_newtype| format!("\"newtype\":{is_newtype}")));
     if !formats.shapes.legacy.is_empty() {
-        let shapes = Vec::from_iter(formats.shapes.legacy.iter().map(|shape| quote(&hex(shape))));
+        let shapes = Vec::from_iter(formats.shapes.legacy.iter().map(|shape| quote(&hex::encode(shape))));
         fields.push(format!("\"shapes\":[{}]", shapes.join(",")));
     } else if let Some(graph) = &formats.shapes.graph {
-        fields.push(format!("\"shape\":{}", quote(&hex(graph))));
+        fields.push(format!("\"shape\":{}", quote(&hex::encode(graph))));
     }
     fields.extend(entries.map(|entries| format!("\"entries\":{entries}")));
     format!("{{{}}}", fields.join(","))
@@ -143,7 +142,7 @@ impl Column {
     /// Formats a value on its own, where text needs no quotes.
     pub(super) fn display(&self, bytes: &[u8]) -> String {
         match (self.to_json(bytes), &self.encoding) {
-            (None, _) => hex(bytes),
+            (None, _) => hex::encode(bytes),
             (Some(json), Encoding::Json) => json,
             (Some(json), _) => unquote(&json).unwrap_or(json),
         }
@@ -152,7 +151,7 @@ impl Column {
     fn write(&self, bytes: &[u8]) -> String {
         match self.to_json(bytes) {
             Some(json) => format!("\"{}\":{json}", self.name),
-            None => format!("\"{}_hex\":\"{}\"", self.name, hex(bytes)),
+            None => format!("\"{}_hex\":\"{}\"", self.name, hex::encode(bytes)),
         }
     }
 
@@ -240,6 +239,5 @@ impl<'a> Fields<'a> {
 }
 
 fn unhex(json: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    unquote(json)?.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
+    hex::decode(unquote(json)?).ok()
 }
