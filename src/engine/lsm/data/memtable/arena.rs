@@ -3,7 +3,7 @@
 //! The memtable's writer allocates while readers use earlier allocations. Chunks are never moved or freed before the
 //! arena is dropped, so a pointer into one stays valid as long as the arena is alive.
 //!
-//! - One thread allocates at a time. [`Arena::alloc`] and [`Arena::alloc_at`] are unsafe for this reason only.
+//! - One thread allocates at a time. [`Arena::alloc_at`] is unsafe for this reason only.
 //! - Chunk sizes double from 4 KiB to 2 MiB, so that a tiny memtable uses little memory. An allocation larger than a
 //!   quarter of a chunk gets a dedicated chunk to avoid waste.
 //! - Large chunks use `mmap`, so that dropping the arena returns them to the OS. The global allocator might hold on to
