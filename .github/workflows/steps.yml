@@ -39,17 +39,8 @@ jobs:
       - if: matrix.step == 'newest'
         run: rustup default stable
       - run: .ci/run packages
-      - if: matrix.step == 'sweep'
-        uses: actions/cache/restore@v4
-        with: { path: target/nightly.recipes, key: "corpus-${{ github.run_id }}", restore-keys: corpus- }
       - run: .ci/run "$STEP"
         env: { STEP: "${{ matrix.step }}" }
-      - if: always() && matrix.step == 'sweep'
-        uses: actions/cache/save@v4
-        with: { path: target/nightly.recipes, key: "corpus-${{ github.run_id }}-${{ github.run_attempt }}" }
-      - if: always() && matrix.step == 'sweep'
-        uses: actions/upload-artifact@v4
-        with: { name: search-corpus, path: target/nightly.recipes, overwrite: true }
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

@@ -6,7 +6,6 @@
 
 use crate::copy::Sources;
 use crate::places::Site;
-use crate::simulator::Simulator;
 use crate::store::{Draw, Mutant, Store, TestBinary};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
@@ -91,9 +90,6 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
         store.save_draw(&draw)?;
     } else {
         let executable = executables.pop().and_then(|line| line.executable).context("cargo produced no executable")?;
-        if draw.profiles.is_empty() {
-            draw.profiles = Simulator::new(&executable).describe()?.profiles;
-        }
         store.save_draw(&draw)?;
         store.save_program(&draw, &executable)?;
     }
@@ -102,7 +98,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
 }
 
 /// Returns a cargo command that works on the instrumented copy.
-pub fn cargo(store: &Store, subcommand: &str) -> Command {
+fn cargo(store: &Store, subcommand: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // A target directory from the environment would mix mutants into the user's own builds.
     cargo.arg(subcommand).arg("--target-dir").arg(store.dir().join("target")).current_dir(store.copy());

@@ -80,7 +80,7 @@ impl Sources {
     }
 }
 
-pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
+fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
     if fs::read(path).is_ok_and(|existing| existing == content) {
         return Ok(());
     }
@@ -106,7 +106,6 @@ fn with_switches(source: &[u8], mutants: &[&Mutant]) -> Vec<u8> {
             Change::NeverTrue => ("(".to_owned(), format!(") && !{is_on}")),
             Change::AlwaysTrue => ("(".to_owned(), format!(") || {is_on}")),
             Change::NeverMatches => (String::new(), format!(" && !{is_on}")),
-            Change::Probe => (String::new(), format!(" crate::mutant::enter({number});")),
             Change::CallLeftOut => (format!("if !{is_on} {{ "), " }".to_owned()),
         };
         insertions.push((place.bytes.start, Side::Start, before));

@@ -1,4 +1,4 @@
-//! `cargo mutate` and `cargo explore`, which both drive an instrumented build of a copy of the repository.
+//! `cargo mutate`: mutation testing, on an instrumented build of a copy of the repository.
 //!
 //! `draw` samples mutation sites, guards each mutation with a runtime switch in a copy of the repository, and builds
 //! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which cases reach
@@ -8,19 +8,17 @@
 //! operators and return values are not mutated, and the server is mutated only for the profiles that run it. A mutant
 //! keeps its number as long as its file, function and code are unchanged.
 //!
-//! A mutant runs against the cases in the search corpus that reach it, and against variations of them. A checker
-//! violation, a crash, a hang or using 3 GiB of memory kills it. After `draw --tests`, a test kills it by failing twice
-//! with it and passing without it. Time limits are in CPU seconds, so machine load barely affects the score.
+//! A mutant runs against the surveyed seeds that reach it, and then against fresh ones. A checker violation, a crash, a
+//! hang or using 3 GiB of memory kills it. After `draw --tests`, a test kills it by failing twice with it and passing
+//! without it. Time limits are in CPU seconds, so machine load barely affects the score.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `places.rs`, `cfg.rs` | finding mutation sites and functions |
+//! | `places.rs`, `cfg.rs` | finding mutation sites |
 //! | `copy.rs`, `switches.rs` | the instrumented copy, and the runtime support that is added to it |
 //! | `build.rs` | the build, which drops sites that do not compile |
 //! | `simulator.rs` | a simulator child process, with time and memory limits |
 //! | `trials.rs`, `suite.rs`, `hits.rs` | surveying and testing mutants, with the simulator or the test suite |
-//! | `recipe.rs` | mutating cases |
-//! | `coverage.rs`, `search/` | the coverage-guided search |
 //! | `store.rs`, `report.rs` | storing and printing the results |
 //!
 //! **Limits:** Linux only, because processes are monitored through `/proc`.
@@ -28,12 +26,9 @@
 mod build;
 mod cfg;
 mod copy;
-mod coverage;
 mod hits;
 mod places;
-mod recipe;
 mod report;
-mod search;
 mod simulator;
 mod store;
 mod suite;
@@ -46,7 +41,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use store::{Draw, Mutant, PROFILES, Store, Verdict};
+use store::{Draw, Mutant, NODE_SUBSETS, PROFILES, Store, Verdict};
 
 /// Mutation testing for the simulator: makes random code changes and counts how many the checkers detect.
 ///
@@ -54,7 +49,7 @@ use store::{Draw, Mutant, PROFILES, Store, Verdict};
 #[derive(Parser)]
 #[command(bin_name = "cargo mutate")]
 struct Cli {
-    /// Directory for the instrumented source, build output and results [default: target/mutation or target/search]
+    /// Directory for the instrumented source, build output and results [default: target/mutation]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -71,11 +66,6 @@ enum Command {
     Run(RunOptions),
     /// Print the kill rate per module, the survivors, and the sites that no case reaches
     Report,
-    /// Search for violations, guided by coverage, and list the functions that remain unreached
-    ///
-    /// Continues from the stored corpus. Ctrl-C stops the search and prints its report. See docs/testing/simulator.md.
-    #[command(hide = true)]
-    Search(search::SearchOptions),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -126,12 +116,9 @@ struct RunOptions {
     /// CPU seconds for each mutant; with a higher value, survivors continue where they stopped
     #[arg(long, value_parser = seconds, default_value = "4")]
     seconds: Duration,
-    /// Minimum CPU seconds per profile for the survey, which adds fresh seeds if the corpus takes less
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
+    /// CPU seconds per profile for the survey, which finds the seeds that reach each mutant
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "120")]
     survey: Duration,
-    /// Survey the recipes in this file [default: the committed corpus]
-    #[arg(long, value_name = "FILE")]
-    corpus: Option<PathBuf>,
     /// After `draw --tests`: do not survey tests whose binary or name contains one of these
     #[arg(long, value_name = "TEXT", value_delimiter = ',')]
     skip: Vec<String>,
@@ -159,8 +146,7 @@ fn jobs(requested: Option<NonZeroUsize>) -> usize {
 
 fn main() -> ExitCode {
     match execute(Cli::parse()) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::from(2)
@@ -168,12 +154,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns false if a search found a violation.
-fn execute(cli: Cli) -> Result<bool> {
+fn execute(cli: Cli) -> Result<()> {
     ensure!(cfg!(target_os = "linux"), "this command needs Linux, where it monitors processes through /proc");
     let root = copy::repository_root()?;
-    let default_dir = if matches!(cli.command, Command::Search(_)) { "target/search" } else { "target/mutation" };
-    let store = Store::open(&cli.dir.unwrap_or_else(|| root.join(default_dir)))?;
+    let store = Store::open(&cli.dir.unwrap_or_else(|| root.join("target/mutation")))?;
 
     match cli.command {
         Command::Draw(options) => {
@@ -186,13 +170,12 @@ fn execute(cli: Cli) -> Result<bool> {
         }
         Command::Run(options) => {
             let _lock = store.lock()?;
-            run(&root, &store, &options)?;
+            run(&store, &options)?;
             report::print(&store)?;
         }
         Command::Report => report::print(&store)?,
-        Command::Search(options) => return search::execute(&root, &store, options),
     }
-    Ok(true)
+    Ok(())
 }
 
 fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
@@ -203,7 +186,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     let mut draw = Draw {
         seed: options.seed,
         count: options.count.get(),
-        profiles: PROFILES.map(str::to_owned).into_iter().filter(|name| options.profile.contains(name)).collect(),
+        profiles: selected_profiles(&options.profile),
         uses_tests: options.tests,
         binaries: Vec::new(),
         is_debug: options.debug || options.tests,
@@ -235,6 +218,17 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     build::build(root, store, draw)
 }
 
+/// Returns the `requested` profiles in their usual order, or by default those that together cover everything.
+fn selected_profiles(requested: &[String]) -> Vec<String> {
+    let mut profiles = PROFILES.map(str::to_owned).to_vec();
+    if requested.is_empty() {
+        profiles.retain(|name| !NODE_SUBSETS.contains(&name.as_str()));
+    } else {
+        profiles.retain(|name| requested.contains(name));
+    }
+    profiles
+}
+
 /// Rebuilds the saved mutants at their current source locations.
 fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let mut draw = store.draw()?;
@@ -249,7 +243,7 @@ fn rebuild(root: &Path, store: &Store) -> Result<()> {
     build::build(root, store, draw)
 }
 
-fn run(root: &Path, store: &Store, options: &RunOptions) -> Result<()> {
+fn run(store: &Store, options: &RunOptions) -> Result<()> {
     let draw = store.draw()?;
     let is_built = if draw.uses_tests { !draw.binaries.is_empty() } else { store.program(&draw).exists() };
     ensure!(is_built, "the build of this draw is incomplete; run `cargo mutate build`");
@@ -278,8 +272,7 @@ fn run(root: &Path, store: &Store, options: &RunOptions) -> Result<()> {
     let surveys = if draw.uses_tests {
         suite::survey_all(store, &draw, options)?
     } else {
-        let corpus = recipe::read(&options.corpus.clone().unwrap_or_else(|| root.join(recipe::COMMITTED)))?;
-        trials::survey_all(store, &draw, &corpus, options.survey, jobs)?
+        trials::survey_all(store, &draw, options.survey, jobs)?
     };
     trials::in_parallel(&pending, jobs, |(mutant, earlier)| {
         let verdict = if draw.uses_tests {

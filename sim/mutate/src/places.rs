@@ -1,4 +1,4 @@
-//! Finds mutation sites: `if` conditions, match guards and call statements. Also finds the functions to probe.
+//! Finds mutation sites: `if` conditions, match guards and call statements.
 //!
 //! The search follows `mod` items from the crate roots. It skips code that the simulator replaces, non-default features,
 //! code that runs at compile time, and the hooks that report to the simulator. Macro arguments are not parsed, so there
@@ -77,8 +77,6 @@ pub enum Change {
     /// Forces a `let` condition to be false. It cannot be forced to be true, because it binds variables.
     NeverMatches,
     CallLeftOut,
-    /// Only records that a function was entered.
-    Probe,
 }
 
 /// A source location and a mutation that can be applied there.
@@ -123,7 +121,6 @@ impl fmt::Display for Site {
             Change::NeverTrue | Change::NeverMatches => "never true",
             Change::AlwaysTrue => "always true",
             Change::CallLeftOut => "left out",
-            Change::Probe => "probed",
         };
         let excerpt: String = self.code.chars().take(EXCERPT_CHARS_MAX).collect();
         let ellipsis = if excerpt.len() < self.code.len() { " .." } else { "" };
@@ -139,26 +136,17 @@ pub fn is_core(path: &str) -> bool {
 pub fn find_sites(root: &Path) -> Result<Vec<Site>> {
     let libraries = CRATES.iter().chain(&["src"]).map(|dir| (*dir, "lib.rs"));
     let binaries = ["src/bin/aidb", "src/bin/aikv"].map(|dir| (dir, "main.rs"));
-    Ok(scan_modules(root, libraries.chain(binaries))?.places)
-}
 
-/// Returns a probe site for each function in the core, except for `const fn`.
-pub fn find_core_functions(root: &Path) -> Result<Vec<Site>> {
-    Ok(scan_modules(root, CORE.into_iter().map(|dir| (dir, "mod.rs")))?.functions)
-}
-
-/// Scans the modules with the given directories and file names, and their submodules.
-fn scan_modules(root: &Path, modules: impl Iterator<Item = (&'static str, &'static str)>) -> Result<FileScan> {
     // Each entry is a file to scan and the directory that holds its submodules.
-    let mut files = Vec::from_iter(modules.map(|(dir, name)| (format!("{dir}/{name}"), dir.to_owned())));
+    let mut files =
+        Vec::from_iter(libraries.chain(binaries).map(|(dir, name)| (format!("{dir}/{name}"), dir.to_owned())));
     files.retain(|(file, _)| root.join(file).exists());
 
-    let mut all = FileScan::default();
+    let mut sites = Vec::new();
     while let Some((file, dir)) = files.pop() {
         let source = std::fs::read_to_string(root.join(&file)).with_context(|| format!("cannot read {file}"))?;
         let found = scan_file(&file, &source)?;
-        all.places.extend(found.places);
-        all.functions.extend(found.functions);
+        sites.extend(found.places);
 
         for name in found.modules {
             let module = format!("{dir}/{name}");
@@ -170,14 +158,13 @@ fn scan_modules(root: &Path, modules: impl Iterator<Item = (&'static str, &'stat
             files.push((file, module));
         }
     }
-    Ok(all)
+    Ok(sites)
 }
 
 /// The mutation sites and submodules found in one file.
 #[derive(Default)]
 pub struct FileScan {
     pub places: Vec<Site>,
-    functions: Vec<Site>,
     /// Out-of-line submodules, as paths relative to this file's module directory.
     modules: Vec<String>,
 }
@@ -225,7 +212,7 @@ impl SiteVisitor<'_> {
             code: words.join(" "),
             twins_before: 0,
         };
-        let sites = if change == Change::Probe { &mut self.found.functions } else { &mut self.found.places };
+        let sites = &mut self.found.places;
         site.twins_before = sites.iter().filter(|earlier| earlier.has_same_mutation(&site)).count();
         sites.push(site);
     }
@@ -257,10 +244,7 @@ impl SiteVisitor<'_> {
 
         let lines = signature.ident.span().start().line..=body.brace_token.span.close().end().line;
         let scope = Scope { name, lines, is_const: signature.constness.is_some() };
-        self.with_scope(Some(scope), |visitor| {
-            visitor.add(body.brace_token.span.open(), Change::Probe);
-            visitor.visit_block(body);
-        });
+        self.with_scope(Some(scope), |visitor| visitor.visit_block(body));
     }
 
     /// Visits a `const` or `static` initializer. Only the closures inside it can contain sites.
@@ -460,10 +444,10 @@ mod tests {
     }
 
     #[test]
-    fn finds_functions_in_every_core_module() {
-        let functions = find_core_functions(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).unwrap();
+    fn finds_sites_in_every_core_module() {
+        let sites = find_sites(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).unwrap();
         for module in CORE {
-            assert!(functions.iter().any(|site| site.file.starts_with(module)), "{module}");
+            assert!(sites.iter().any(|site| site.file.starts_with(module)), "{module}");
         }
     }
 

@@ -1,17 +1,14 @@
-//! Runs recipes in a `sim trials` child process, with time and memory limits.
+//! Runs seeds in a `sim trials` child process, with time and memory limits.
 //!
 //! Time limits are measured in CPU time, so that machine load does not affect verdicts.
 
 use anyhow::{Context, Result, bail, ensure};
-use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// How often to check a run against its limits.
@@ -27,43 +24,14 @@ const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 /// The simulator's exit code for an invalid request.
 const USAGE_ERROR: i32 = 2;
 
-/// Makes every run end with an error once it is set.
-pub static STOPPED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
-
-/// What a simulator binary contains.
-#[derive(Serialize, Deserialize)]
-pub struct Description {
-    /// The profiles that together cover everything.
-    pub profiles: Vec<String>,
-    /// The checker rules that a long search must apply.
-    pub rules: Vec<String>,
-    /// Each instrumented function's relative address and number of edges.
-    pub functions: Vec<(i64, usize)>,
-}
-
-/// What a run reveals about its case.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Details {
-    /// The number of disk operations at which a fault may be added.
-    pub ios: u64,
-    /// The number of switch points at which a thread may be delayed.
-    pub switch_points: u64,
-    /// The disk operations at which faults were injected.
-    pub fault_ios: Vec<u64>,
-    /// The checker rules that were applied.
-    #[serde(skip_serializing)]
-    pub rules: Vec<String>,
-    #[serde(skip_serializing)]
-    signature: Option<String>,
-}
-
-/// How a request ended.
+/// How a run ended.
 pub enum RunOutcome {
-    /// For a recipe, the result is the run's event hash.
-    Passed { result: String, details: Details },
-    /// The run hit a violation, crashed or hung. Only a violation has a signature.
-    Failed { why: String, signature: Option<String> },
+    Passed {
+        /// The hash of the run's events.
+        hash: String,
+    },
+    /// The run hit a violation, crashed or hung.
+    Failed { why: String },
 }
 
 /// A `sim trials` child process, which starts on demand and is replaced after each failure.
@@ -75,14 +43,9 @@ pub struct Simulator {
 impl Simulator {
     pub fn new(program: &Path) -> Simulator {
         let mut command = Command::new(program);
-        command.args(["trials", "--details"]).env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS");
+        command.arg("trials").env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS");
         command.env("RUST_BACKTRACE", "0").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         Simulator { command, process: None }
-    }
-
-    pub fn arg(mut self, argument: impl AsRef<OsStr>) -> Simulator {
-        self.command.arg(argument);
-        self
     }
 
     pub fn env(mut self, variable: &str, value: impl AsRef<OsStr>) -> Simulator {
@@ -90,14 +53,7 @@ impl Simulator {
         self
     }
 
-    pub fn describe(&mut self) -> Result<Description> {
-        match self.run("describe", RUN_TIMEOUT)?.0 {
-            RunOutcome::Passed { result, .. } => Ok(serde_json::from_str(&result)?),
-            RunOutcome::Failed { why, .. } => bail!("the simulator {why}"),
-        }
-    }
-
-    /// Runs a request for at most `limit`. Returns the outcome and the CPU time used.
+    /// Runs `request`, a profile and a seed, for at most `limit`. Returns the outcome and the CPU time used.
     pub fn run(&mut self, request: &str, limit: Duration) -> Result<(RunOutcome, Duration)> {
         let mut process = self.process.take().map_or_else(|| Process::start(&mut self.command), Ok)?;
         let before = process.cpu_time;
@@ -137,33 +93,30 @@ impl Process {
     }
 
     fn wait_for_outcome(&mut self, cpu_time_max: Duration) -> Result<RunOutcome> {
-        let failed = |why: &str, signature| Ok(RunOutcome::Failed { why: why.to_owned(), signature });
-        let mut details = Details::default();
+        let failed = |why: &str| Ok(RunOutcome::Failed { why: why.to_owned() });
         let mut idle_polls = 0;
         loop {
             let response = self.responses.recv_timeout(POLL_INTERVAL);
-            ensure!(!STOPPED.load(Ordering::Relaxed), "interrupted");
             let cpu_time = self.read_cpu_time().unwrap_or(self.cpu_time);
             idle_polls = if cpu_time == self.cpu_time { idle_polls + 1 } else { 0 };
             self.cpu_time = cpu_time;
 
             match response {
                 Ok(line) => match line.split_once(' ') {
-                    Some(("details", json)) => details = serde_json::from_str(json)?,
-                    Some(("passed", result)) => return Ok(RunOutcome::Passed { result: result.to_owned(), details }),
-                    Some(("failed", why)) => return failed(why, details.signature),
+                    Some(("passed", hash)) => return Ok(RunOutcome::Passed { hash: hash.to_owned() }),
+                    Some(("failed", why)) => return failed(why),
                     // Any other line was printed by the code under test.
                     _ => {}
                 },
-                Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?, None),
+                Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?),
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
             if cpu_time > cpu_time_max || idle_polls > IDLE_POLLS_MAX {
-                return failed("hangs", None);
+                return failed("hangs");
             }
             if exceeds_memory_limit(&std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?) {
-                return failed("exhausts the memory", None);
+                return failed("exhausts the memory");
             }
         }
     }
@@ -171,11 +124,9 @@ impl Process {
     fn describe_death(&mut self) -> Result<String> {
         let status = self.child.wait().context("cannot wait for the simulator")?;
         if status.signal().is_some_and(|signal| STOP_SIGNALS.contains(&signal)) {
-            // Ctrl-C also signals this process, whose handler may not have run yet.
-            std::thread::sleep(POLL_INTERVAL);
             bail!("the simulator was stopped ({status}); repeat the command to resume");
         }
-        ensure!(status.code() != Some(USAGE_ERROR), "the simulator rejects it; pass it to `sim trace` to see why");
+        ensure!(status.code() != Some(USAGE_ERROR), "the simulator rejects it; pass it to `sim run` to see why");
         Ok(format!("crashes ({status})"))
     }
 

@@ -7,10 +7,8 @@
 //! | `sim-node` or `sim` | the simulator binary, once the build has finished |
 //! | `surveys/NAME.json` | a profile's cases or a binary's tests, and the mutants that each reaches |
 //! | `verdicts/NUMBER.json` | a mutant's latest verdict |
-//! | `build.json`, `journal.jsonl`, `planted` | the build, corpus and measurements of `cargo explore` |
 
 use crate::places::Site;
-use crate::simulator::Details;
 use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,7 +20,8 @@ use std::{fmt, io};
 
 /// The profile names, as accepted by `sim sweep`.
 pub const PROFILES: [&str; 9] = ["engine", "aof", "txn", "cluster", "replicated", "raft", "redis", "replica", "node"];
-const SERVER_PROFILES: [&str; 3] = ["redis", "replica", "node"];
+/// The profiles that are subsets of `node`.
+pub const NODE_SUBSETS: [&str; 2] = ["redis", "replica"];
 /// The file that marks a directory as a results directory. The running command holds a lock on it.
 const LOCK: &str = "mutation.lock";
 
@@ -32,7 +31,7 @@ pub struct Draw {
     /// The number of mutants to test. Until the first build finishes, `mutants` also contains replacements for those
     /// that fail to compile.
     pub count: usize,
-    /// The simulator profiles. If empty, the build selects all of them.
+    /// The simulator profiles.
     pub profiles: Vec<String>,
     /// Whether the test suite is used instead of the simulator, and its binaries once they are built.
     pub uses_tests: bool,
@@ -45,7 +44,7 @@ pub struct Draw {
 
 impl Draw {
     pub fn has_server(&self) -> bool {
-        self.profiles.is_empty() || self.profiles.iter().any(|profile| SERVER_PROFILES.contains(&profile.as_str()))
+        self.profiles.iter().any(|profile| profile == "node" || NODE_SUBSETS.contains(&profile.as_str()))
     }
 
     pub fn program_name(&self) -> &'static str {
@@ -82,6 +81,10 @@ impl Survey {
         Survey { name: name.to_owned(), passed: Vec::new(), failed: Vec::new(), cost: Duration::ZERO }
     }
 
+    pub fn runs(&self) -> usize {
+        self.passed.len() + self.failed.len()
+    }
+
     pub fn contains(&self, name: &str) -> bool {
         self.passed.iter().any(|case| case.name == name) || self.failed.iter().any(|(failed, _)| failed == name)
     }
@@ -91,14 +94,13 @@ impl Survey {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct SurveyedCase {
-    /// A recipe, or the name of a test.
+    /// A profile and a seed, or the name of a test.
     pub name: String,
     /// The event hash of a simulator run.
     pub hash: String,
     pub cost: Duration,
-    pub details: Details,
     /// The mutants that would change this run, in ascending order.
     pub reached: Vec<usize>,
 }
@@ -229,7 +231,7 @@ impl Store {
         remove(&self.dir.join("surveys"))
     }
 
-    pub fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let path = self.dir.join(name);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -238,14 +240,14 @@ impl Store {
         serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged; delete it", path.display()))
     }
 
-    pub fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
+    fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let bytes = serde_json::to_vec(value)?;
         write_atomically(&self.dir.join(name), |temporary| fs::write(temporary, bytes))
     }
 }
 
 /// Calls `fill` to write a temporary file, and then renames it to `path`.
-pub fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
     let context = || format!("cannot write {}", path.display());
     let temporary = path.with_extension("new");
     fs::create_dir_all(path.parent().expect("a stored file has a parent directory")).with_context(context)?;

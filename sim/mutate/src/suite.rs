@@ -5,14 +5,13 @@
 
 use crate::RunOptions;
 use crate::hits::HitsFile;
-use crate::simulator::{Details, STOPPED};
 use crate::store::{Draw, Mutant, Store, Survey, SurveyedCase, TestBinary, Verdict};
 use crate::trials::{SLOWDOWN_MAX, in_parallel};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 /// Tests wait for timers and for other processes, so their timeouts are in elapsed time.
@@ -21,6 +20,9 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Mutants are numbered from 1.
 const NO_MUTANT: usize = 0;
+
+/// Makes every run end with an error once it is set.
+static STOPPED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 struct TestRun {
     failure: Option<&'static str>,
@@ -55,7 +57,6 @@ pub fn survey_all(store: &Store, draw: &Draw, options: &RunOptions) -> Result<Ve
                     name: test.clone(),
                     hash: String::new(),
                     cost,
-                    details: Details::default(),
                     reached: hits.take()?,
                 }),
             }

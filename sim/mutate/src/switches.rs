@@ -45,12 +45,3 @@ pub fn is_on(number: usize) -> bool {
     }
     *ENABLED_MUTANT == Some(number)
 }
-
-/// Records that a function was entered. Only the build for `cargo explore` calls this, and defines the array.
-#[inline(always)]
-pub fn enter(probe: usize) {
-    unsafe extern "C" {
-        safe static AIDB_FUNCTION_PROBES: [AtomicU8; 1 << 16];
-    }
-    AIDB_FUNCTION_PROBES[probe].store(1, Ordering::Relaxed);
-}

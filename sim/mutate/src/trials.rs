@@ -1,4 +1,4 @@
-//! Surveys which cases reach each mutant, then runs each mutant on those cases and on mutations of them.
+//! Surveys which cases reach each mutant, then runs each mutant on those cases and on fresh seeds.
 //!
 //! A case reaches a mutant if enabling it would change the run's control flow. For example, a condition that the mutant
 //! forces to false must have been true at least once. Because runs are deterministic, the mutant cannot affect any
@@ -8,7 +8,6 @@
 //! per profile.
 
 use crate::hits::HitsFile;
-use crate::recipe;
 use crate::simulator::{RUN_TIMEOUT, RunOutcome, Simulator};
 use crate::store::{Draw, Store, Survey, SurveyedCase, Verdict};
 use anyhow::{Context, Result, ensure};
@@ -22,8 +21,6 @@ pub const SLOWDOWN_MAX: u32 = 10;
 const GRACE_MAX: Duration = Duration::from_secs(4);
 /// Maximum length of the violation text in a verdict.
 const REASON_CHARS_MAX: usize = 160;
-/// One run in this many is a mutation for as long as surveyed cases remain.
-const MUTATION_ONE_IN: usize = 3;
 
 /// Calls `work` on each item, using `jobs` threads. No new items are started after an error.
 pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
@@ -44,36 +41,33 @@ pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Resul
     })
 }
 
-/// Returns every profile's survey. A missing one runs the `corpus`, and then fresh seeds until it has used `budget`.
-pub fn survey_all(store: &Store, draw: &Draw, corpus: &[String], budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
+/// Returns every profile's survey. A missing one runs seeds until it has used `budget`.
+pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
     in_parallel(&draw.profiles, jobs, |profile| {
         if store.survey(profile)?.is_none() {
-            let survey = survey(store, draw, profile, corpus, budget)?;
+            let survey = survey(store, draw, profile, budget)?;
             store.save_survey(&survey)?;
-            println!("surveyed {} cases of {profile}", survey.passed.len() + survey.failed.len());
+            println!("surveyed {} cases of {profile}", survey.runs());
         }
         Ok(())
     })?;
     draw.profiles.iter().map(|profile| store.survey(profile)?.context("a survey has vanished")).collect()
 }
 
-fn survey(store: &Store, draw: &Draw, profile: &str, corpus: &[String], budget: Duration) -> Result<Survey> {
+fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result<Survey> {
     let hits = HitsFile::create(store, draw)?;
     let mut simulator = Simulator::new(&store.program(draw)).env("AIDB_MUTANT_HITS", &hits.path);
     let mut survey = Survey::new(profile);
-    let mut stored = corpus.iter().filter(|recipe| recipe::profile(recipe) == profile).cloned();
-    let mut fresh = (0..).map(|seed: u64| format!("{profile} {seed}"));
 
-    while let Some(name) = stored.next().or_else(|| if survey.cost < budget { fresh.next() } else { None }) {
+    while survey.cost < budget || survey.passed.is_empty() {
+        let name = format!("{profile} {}", survey.runs());
         let (outcome, cost) = simulator.run(&name, RUN_TIMEOUT)?;
         let reached = hits.take()?;
         survey.cost += cost;
 
         match outcome {
-            RunOutcome::Passed { result: hash, details } => {
-                survey.passed.push(SurveyedCase { name, hash, cost, details, reached });
-            }
-            RunOutcome::Failed { why, .. } => {
+            RunOutcome::Passed { hash } => survey.passed.push(SurveyedCase { name, hash, cost, reached }),
+            RunOutcome::Failed { why } => {
                 let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
                 ensure!(may_continue, "all cases of {profile} fail without a mutant; fix that first. {name}: {why}");
                 survey.failed.push((name, why));
@@ -84,7 +78,7 @@ fn survey(store: &Store, draw: &Draw, profile: &str, corpus: &[String], budget: 
 }
 
 /// Returns the cases that reach a mutant, cheapest first, interleaved so that the profiles get equal time.
-fn reaching_cases(surveys: &[Survey], number: usize) -> Vec<SurveyedCase> {
+fn reaching_cases(surveys: &[Survey], number: usize) -> Vec<&SurveyedCase> {
     let mut timeline = Vec::new();
     for survey in surveys {
         let mut cases: Vec<_> = survey.reaching(number).collect();
@@ -96,11 +90,11 @@ fn reaching_cases(surveys: &[Survey], number: usize) -> Vec<SurveyedCase> {
         }
     }
     timeline.sort_by_key(|(end, _)| *end);
-    timeline.into_iter().map(|(_, case)| case.clone()).collect()
+    timeline.into_iter().map(|(_, case)| case).collect()
 }
 
-/// Runs the cases that reach a mutant, and mutations of them, until one fails or `budget` is spent. Continues after an
-/// `earlier` verdict.
+/// Runs the cases that reach a mutant, and then fresh seeds of their profiles, until one fails or `budget` is spent.
+/// Continues after an `earlier` verdict.
 pub fn try_mutant(
     store: &Store,
     draw: &Draw,
@@ -109,59 +103,60 @@ pub fn try_mutant(
     budget: Duration,
     earlier: Option<Verdict>,
 ) -> Result<Verdict> {
-    // Mutations that still reach the mutant join the pool, behind the surveyed cases.
-    let mut pool = reaching_cases(surveys, number);
-    let cases = pool.len();
-    if cases == 0 {
+    let cases = reaching_cases(surveys, number);
+    let profiles = Vec::from_iter(surveys.iter().filter(|survey| survey.reaching(number).next().is_some()));
+    if cases.is_empty() {
         return Ok(Verdict::NotReached);
     }
 
     let program = store.program(draw);
-    let hits = HitsFile::create(store, draw)?;
-    let mut simulator =
-        Simulator::new(&program).env("AIDB_MUTANT", number.to_string()).env("AIDB_MUTANT_HITS", &hits.path);
+    let mut simulator = Simulator::new(&program).env("AIDB_MUTANT", number.to_string());
     let (mut runs, mut changed_runs, mut cost) = Verdict::progress(earlier);
-    let mut random = fastrand::Rng::with_seed(crate::coverage::hash((draw.seed, number, runs)));
 
     while cost < budget {
-        let replayed = runs - runs / MUTATION_ONE_IN;
-        runs += 1;
-        let is_mutation = replayed >= cases || runs.is_multiple_of(MUTATION_ONE_IN);
-        let (parent, name) = if is_mutation {
-            let candidates = if replayed < cases { replayed } else { pool.len() };
-            let [first, second] = [(); 2].map(|()| &pool[random.usize(..candidates)]);
-            let parent = std::cmp::min_by_key(first, second, |case| case.cost);
-            (parent, recipe::mutate(&parent.name, &parent.details, &mut random))
-        } else {
-            (&pool[replayed], pool[replayed].name.clone())
+        let surveyed = cases.get(runs);
+        let (name, usual_cost) = match surveyed {
+            Some(case) => (case.name.clone(), case.cost),
+            None => fresh_seed(&profiles, runs - cases.len()),
         };
-
-        let limit = budget.min(GRACE_MAX) + parent.cost * SLOWDOWN_MAX;
+        let limit = budget.min(GRACE_MAX) + usual_cost * SLOWDOWN_MAX;
         let (outcome, run_cost) = simulator.run(&name, limit)?;
-        let reached = hits.take()?;
+        runs += 1;
         cost += run_cost;
 
         match outcome {
-            RunOutcome::Passed { result: hash, .. } if !is_mutation => changed_runs += usize::from(hash != parent.hash),
-            RunOutcome::Passed { result: hash, details } if reached.contains(&number) => {
-                pool.push(SurveyedCase { name, hash, cost: run_cost, details, reached });
-            }
-            RunOutcome::Passed { .. } => {}
-            RunOutcome::Failed { why, .. } => {
-                // A mutation was not surveyed, so it may be slow or fail even without the mutant.
+            RunOutcome::Passed { hash } => changed_runs += usize::from(surveyed.is_some_and(|case| case.hash != hash)),
+            RunOutcome::Failed { why } => {
+                // A fresh seed may be slow or fail even without the mutant.
                 let baseline_limit = if run_cost > limit { limit / SLOWDOWN_MAX } else { limit };
-                if is_mutation
-                    && let RunOutcome::Failed { why, signature } =
-                        Simulator::new(&program).run(&name, baseline_limit)?.0
+                if surveyed.is_none()
+                    && let RunOutcome::Failed { why } = Simulator::new(&program).run(&name, baseline_limit)?.0
                 {
-                    if signature.is_some() {
-                        println!("'{name}' also fails without a mutant: {why}");
-                    }
+                    println!("'{name}' also fails without a mutant: {why}");
                     continue;
                 }
                 return Ok(Verdict::Killed { by: name, why: why.chars().take(REASON_CHARS_MAX).collect(), cost });
             }
         }
     }
-    Ok(Verdict::Survived { cases, runs, changed_runs: Some(changed_runs), cost })
+    Ok(Verdict::Survived { cases: cases.len(), runs, changed_runs: Some(changed_runs), cost })
+}
+
+/// Returns case number `index` among those that follow the `surveys`, which take turns, and its profile's mean cost.
+fn fresh_seed(surveys: &[&Survey], index: usize) -> (String, Duration) {
+    let survey = surveys[index % surveys.len()];
+    let seed = survey.runs() + index / surveys.len();
+    (format!("{} {seed}", survey.name), survey.cost.div_f64(survey.runs() as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fresh_seeds_follow_the_surveyed_ones() {
+        let survey = |name, runs| Survey { failed: vec![Default::default(); runs], ..Survey::new(name) };
+        let names = [0, 1, 2].map(|index| fresh_seed(&[&survey("engine", 7), &survey("node", 2)], index).0);
+        assert_eq!(names, ["engine 7", "node 2", "engine 8"]);
+    }
 }

@@ -45,7 +45,7 @@ pub fn work(seed: u64, log: &mut Vec<u64>, notes: &mut Vec<u64>) {
 }
 ";
 
-/// A fake simulator that checks `log` but ignores `notes`. Seed 1 fails even without a mutant.
+/// A fake simulator that checks `log` but ignores `notes`. Seed 0 fails even without a mutant.
 const SIMULATOR: &str = r#"
 fn main() {
     for line in std::io::stdin().lines() {
@@ -53,7 +53,7 @@ fn main() {
         let mut log = Vec::new();
         let mut notes = Vec::new();
         aidb::toy::work(seed, &mut log, &mut notes);
-        match seed != 1 && log == [seed] {
+        match seed != 0 && log == [seed] {
             true => println!("passed {}", notes.len()),
             false => println!("failed lost-write"),
         }
@@ -66,7 +66,6 @@ fn toy() -> tempfile::TempDir {
     let files = [
         ("Cargo.toml", WORKSPACE),
         (".gitignore", "/target"),
-        ("corpus/sim/search/corpus.recipes", "engine 0\nengine 1\n"),
         ("src/lib.rs", "pub mod toy;"),
         ("src/toy.rs", PRODUCT),
         ("sim/Cargo.toml", SIMULATOR_MANIFEST),
@@ -121,7 +120,7 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
         "src/toy.rs:3 in work, left out: notes.push(seed); survived",
         "src/toy.rs:15: not reached",
         "toy 5 3 1 1 60% 75%",
-        "fails without a mutant: engine 1: lost-write",
+        "fails without a mutant: engine 0: lost-write",
     ];
     assert_contains_all(&report, &verdicts);
 
@@ -138,19 +137,6 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     mutate(root, "build").unwrap();
     let report = mutate(root, &format!("run {number} --survey 0.1")).unwrap();
     assert_contains_all(&report, &[&format!("{number} src/toy.rs:4: killed by engine N:"), "all 5 4 0 1 80% 100%"]);
-}
-
-#[test]
-fn a_mutated_case_kills_a_mutant_that_the_corpus_only_reaches() {
-    let toy = toy();
-    let root = toy.path();
-    let simulator = SIMULATOR.replace("line.unwrap()", "line.as_ref().unwrap()");
-    let simulator = simulator.replace("log == [seed]", r#"(notes == [seed] || !line.unwrap().contains("world="))"#);
-    fs::write(root.join("sim/src/main.rs"), simulator).unwrap();
-
-    mutate(root, "draw --profile engine").unwrap();
-    let report = mutate(root, "run --survey 0.01 --seconds 0.1").unwrap();
-    assert_contains_all(&report, &["src/toy.rs:3: killed by engine", "world="]);
 }
 
 #[test]
@@ -197,7 +183,6 @@ fn usage_errors_suggest_a_fix() {
         ("run", "cargo mutate draw"),
         ("run --seconds 0", "such as 4"),
         ("draw --profile engine --only src/none", "--only"),
-        ("search report", "run `cargo explore`"),
         ("draw --dir src", "has other files"),
     ];
     for (arguments, advice) in cases {

@@ -7,7 +7,6 @@
 //! The world calls the chooser on its own thread. Workloads reach it through [`crate::Harness::below`] and
 //! [`crate::SimEnv::below`].
 
-use super::redraw;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -183,7 +182,7 @@ fn bytes_below(bytes: &mut std::vec::IntoIter<u8>, n: u64) -> u64 {
 /// Returns a pseudorandom number that depends only on `seed`, `site` and `index`. Every fault is decided this way.
 #[inline]
 pub fn roll(seed: u64, site: &str, index: u64) -> u64 {
-    redraw::filter(roll_at(seed ^ aidb_engine::base::hash::hash64(site.as_bytes(), 0), index), index)
+    roll_at(seed ^ aidb_engine::base::hash::hash64(site.as_bytes(), 0), index)
 }
 
 /// [`roll`] with the site already mixed into the seed.
@@ -216,7 +215,7 @@ impl Salted {
 
     pub(crate) fn bits(&mut self) -> u64 {
         self.index += 1;
-        redraw::filter(roll_at(self.salt, self.index), self.index)
+        roll_at(self.salt, self.index)
     }
 
     pub(crate) fn below(&mut self, n: u64) -> u64 {

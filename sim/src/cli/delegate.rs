@@ -13,8 +13,6 @@ fn needs_server(argument: &str) -> bool {
         return Case::read(argument.as_ref())
             .is_ok_and(|case| case.workload.needs_server() && !Profile::Node.can_run());
     }
-    // A recipe starts with its profile.
-    let argument = argument.split(' ').next().unwrap_or_default();
     argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
 }
 

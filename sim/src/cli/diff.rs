@@ -7,7 +7,7 @@ use clap::Args;
 /// Show the first event at which two runs differ
 #[derive(Args)]
 pub(crate) struct Command {
-    /// A seed, a quoted recipe, a .simcase file, or a .jsonl trace
+    /// A seed, a .simcase file, or a .jsonl trace
     a: String,
     /// The run to compare it with
     b: String,

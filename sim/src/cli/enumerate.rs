@@ -13,7 +13,7 @@
 //! A run counts as *effective* if all of its faults fired and, for a hold, a state change happened meanwhile.
 
 use super::swarm::summary;
-use super::{Common, Effort, Seeds, clear_progress, load_case, planted, progress};
+use super::{Common, Effort, Seeds, clear_progress, planted, progress};
 use crate::campaign::Campaign;
 use crate::campaign::enumerator::{EnumReport, EnumStage, Enumerator, StageCounts};
 use crate::case::Case;
@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 /// from equivalent states, only one is executed.
 #[derive(Args)]
 pub(crate) struct Command {
-    /// Take the workloads from these .simcase files, .recipes files, or directories of both
+    /// Take the workloads from these .simcase files, or directories of them
     #[arg(conflicts_with_all = ["seed", "seeds", "profile"])]
     cases: Vec<PathBuf>,
     /// The seed of the workload
@@ -138,19 +138,9 @@ fn count_or_all(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("'{text}' is neither a number nor 'all'"))
 }
 
-/// Reads a case file, a file of recipes, or all such files below a directory in the order of their names.
+/// Reads a case file, or all of them below a directory in the order of their names.
 #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
 fn read_cases(path: &Path, cases: &mut Vec<Case>) -> Result<(), String> {
-    let is_a = |path: &Path, extension: &str| path.extension().is_some_and(|found| found == extension);
-    if is_a(path, "recipes") {
-        let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let common = Common { profile: Profile::default(), planted: Vec::new() };
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-        for (number, recipe) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-            cases.push(load_case(recipe, &common).map_err(|error| format!("{}:{number}: {error}", path.display()))?);
-        }
-        return Ok(());
-    }
     if !path.is_dir() {
         cases.push(Case::read(path)?);
         return Ok(());
@@ -160,7 +150,7 @@ fn read_cases(path: &Path, cases: &mut Vec<Case>) -> Result<(), String> {
     let mut paths: Vec<PathBuf> = listed.map_err(|error| format!("cannot list {}: {error}", path.display()))?;
     paths.sort();
     for path in paths {
-        if path.is_dir() || is_a(&path, "simcase") || is_a(&path, "recipes") {
+        if path.is_dir() || path.extension().is_some_and(|extension| extension == "simcase") {
             read_cases(&path, cases)?;
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Shrink a failing case: faults, operations, clients, magnitudes, preemptions
 #[derive(Args)]
 pub(crate) struct Command {
-    /// A .simcase file, a seed, or a quoted recipe from `cargo explore`
+    /// A .simcase file or a seed
     case: String,
     /// Where to write the shrunk case [default: FILE with .min.simcase, or ./failures/]
     #[arg(long, short)]

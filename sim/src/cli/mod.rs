@@ -11,7 +11,6 @@ mod enumerate;
 mod meta;
 mod min;
 mod mutants;
-mod recipe;
 mod replay;
 mod run;
 mod swarm;
@@ -57,7 +56,7 @@ enum Command {
     Mutants(mutants::Command),
     Marks(swarm::Marks),
     #[command(hide = true)]
-    Trials(trials::Command),
+    Trials,
 }
 
 /// Options shared by all commands that generate cases from seeds.
@@ -163,7 +162,7 @@ pub fn main() -> ExitCode {
         Command::Trace(command) => command.run(),
         Command::Mutants(command) => command.run(),
         Command::Marks(command) => command.run(),
-        Command::Trials(command) => command.run(),
+        Command::Trials => trials::serve().map(|()| true),
     });
 
     match result {
@@ -227,12 +226,11 @@ fn clear_progress() {
     }
 }
 
-/// Returns the case for `text`, which is a seed, a recipe or the path to a `.simcase` file.
+/// Returns the case for `text`, which is a seed or the path to a `.simcase` file.
 fn load_case(text: &str, common: &Common) -> Result<Case, String> {
     match text.parse::<u64>() {
         Ok(seed) => Ok(common.profile.case(seed, &common.planted()?)),
         Err(_) if text.ends_with(".simcase") => Case::read(text.as_ref()),
-        Err(_) if text.contains(' ') => text.parse::<recipe::Recipe>()?.checked_case(&common.planted),
         Err(_) => Err(format!("'{text}' is neither a seed nor a .simcase file")),
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct Command {
     /// The seed
     #[arg(long, short, conflicts_with = "file", required_unless_present = "file")]
     seed: Option<u64>,
-    /// A .simcase file, or a quoted recipe
+    /// A .simcase file
     file: Option<String>,
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]

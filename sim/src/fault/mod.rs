@@ -9,7 +9,6 @@
 
 mod clock;
 mod describe;
-pub(crate) mod edges;
 mod network;
 mod pause;
 mod presets;
@@ -656,7 +655,6 @@ impl Faults {
 
     /// Records that a fault had an effect.
     pub(crate) fn fire(&mut self, at: At, fault: Fault) -> Fault {
-        edges::note_fault(fault);
         self.fired.push(FaultEvent { at, fault });
         fault
     }

@@ -1,7 +1,7 @@
 //! Fails if the engine gains a public call or option that no generated workload uses.
 //!
-//! Both lists are read from the source. Calls are matched by name, so one handle's `get` counts for all of them; the
-//! search reports the individual functions that remain unreached. `profile/node/settings.rs` checks server settings.
+//! Both lists are read from the source. Calls are matched by name, so one handle's `get` counts for all of them.
+//! `profile/node/settings.rs` checks server settings.
 #![allow(clippy::disallowed_methods, reason = "reads the source, not a database")]
 
 use std::fs;

@@ -134,7 +134,7 @@ fn every_case_in_a_directory_is_enumerated() {
     assert!(output.status.code() == Some(2) && text.contains("contains no cases"), "{text}");
 
     Profile::Aof.case(1, &BTreeSet::new()).write(&dir.path().join("saved/log.simcase")).unwrap();
-    std::fs::write(dir.path().join("corpus.recipes"), "# A comment.\n1\n").unwrap();
+    Profile::Engine.case(1, &BTreeSet::new()).write(&dir.path().join("engine.simcase")).unwrap();
     let (output, text) = sim(dir.path(), &arguments);
     assert!(output.status.success() && text.contains("workloads: 2"), "{text}");
     let [pruned, planned, runs, effective] = counts(&text, "fault pairs");

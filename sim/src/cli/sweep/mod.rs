@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C
 /// and SIGTERM stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a
-/// violation. `cargo explore` adds coverage guidance.
+/// violation.
 #[derive(Args)]
 pub(crate) struct Command {
     /// Profiles to run, with equal time each; NAME:A..B sets a profile's seed range [default: all]

@@ -12,7 +12,7 @@
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
-//! | `staging.rs`, `rules.rs` | seeds for operator procedures; the rules that a search must reach |
+//! | `staging.rs`, `rules.rs` | seeds for operator procedures; the rules that a sweep must reach |
 //! | `production.rs` | seeds that reproduce production conditions |
 //! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
 //! | `conversation.rs`, `commands.rs` | pipelines of generated requests; requests with unchecked replies |

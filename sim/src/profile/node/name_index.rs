@@ -14,8 +14,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 const FLAG: &str = "name-index yes";
-/// The moduli and remainders that select about a quarter of the seeds. No recipe that predates the index has such a
-/// seed.
+/// The moduli and remainders that select about a quarter of the seeds.
 const TURNS: [(u64, Range<u64>); 4] = [(42, 10..11), (43, 20..21), (51, 22..23), (267, 167..227)];
 
 /// Enables the index, if it is the turn of `seed` and the workload allows it.

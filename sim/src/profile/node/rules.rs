@@ -1,4 +1,4 @@
-//! The rules that a long search must apply at least once.
+//! The rules that a long sweep must apply at least once.
 
 use super::audit::AUDITS;
 

@@ -15,15 +15,14 @@ mod pairs;
 pub(crate) mod report;
 pub(super) mod rows;
 
-use crate::base::redraw;
 use crate::roll;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
 /// The number of consecutive seeds within which all pairs occur.
 pub(crate) const BLOCK_SEEDS: u64 = 600;
-/// Enough for a long search, which keeps returning to earlier seeds.
-const CACHED_BLOCKS_MAX: usize = 256;
+/// Enough for a sweep, which takes turns between the profiles.
+const CACHED_BLOCKS_MAX: usize = 16;
 
 /// A name and its possible values.
 pub(super) type Row = (&'static str, &'static [u64]);
@@ -50,18 +49,6 @@ thread_local! {
 
 impl Table {
     pub(super) fn combination(&self, seed: u64) -> Combination {
-        let mut combination = redraw::suspend(|| self.paired(seed));
-        // A recipe of the guided search may redraw any row.
-        for ((name, values), value) in combination.rows.iter().zip(&mut combination.values) {
-            let bits = roll(seed, name, 1);
-            if bits != redraw::suspend(|| roll(seed, name, 1)) {
-                *value = values[(bits % values.len() as u64) as usize];
-            }
-        }
-        combination
-    }
-
-    fn paired(&self, seed: u64) -> Combination {
         let mut combination = Combination::random((self.rows)(), seed);
         if !(self.is_mixed)(seed) {
             return combination;
