@@ -24,7 +24,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 RECORDED_SEEDS = ROOT / ".ci/planted-seeds.json"
 # A bug is searched with the first of these profiles that accepts it.
-PROFILES = ("txn", "engine", "aof", "redis", "cluster", "replica", "node")
+PROFILES = ("txn", "engine", "aof", "redis", "cluster", "raft", "replicated", "replica", "node")
 SEEDS_MAX = 5_000
 NODE_SEEDS_MAX = 50_000
 TIME_SLICE = "5s"

@@ -185,39 +185,17 @@ fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "lsm", rows, |_| "handles")
 }
 
-/// Returns a simulator file without its comments and tests, and without the statements in a profile's `mod.rs` that
-/// give the items of `compat` their released paths.
+/// Returns a simulator file without its comments and tests.
 fn simulator_code(source: &Source) -> String {
-    let has_released_paths = source.path.starts_with("sim/src/profile/") && source.path.ends_with("/mod.rs");
-    let is_reexport = |line: &str| has_released_paths && line.starts_with("pub use crate::compat::");
     let product = source.text.split("\nmod tests {").next().unwrap();
-    product.lines().filter(|line| !is_comment(line) && !is_reexport(line)).collect()
-}
-
-/// Finds a workload that reaches `compat` through its released paths, which the layers cannot tell from its own. The
-/// `node` profile is exempt, because it runs its released types directly.
-fn released_types_in_workloads(source: &Source) -> Vec<String> {
-    if source.path.starts_with("sim/src/profile/node/") {
-        return Vec::new();
-    }
-
-    // `Subject` has an associated type of the same name.
-    let code = simulator_code(source).replace("type Workload", "").replace("S::Workload", "");
-    let code = code.replace("Self::Workload", "");
-    let words: BTreeSet<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-    let items = ["Profile", "Workload", "FIRST_SEED"].into_iter().filter(|name| words.contains(name));
-    let modules = ["case::", "meta::"].into_iter().filter(|path| code.contains(path));
-    items.chain(modules).map(|name| format!("{}: only compat may use `{name}`", source.path)).collect()
+    product.lines().filter(|line| !is_comment(line)).collect()
 }
 
 /// A simulator layer uses only those in the `rows` above its own. A name that the crate root, `lib`, re-exports belongs
 /// to the layer that defines it.
 fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<String> {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
-    let row_of = |module: &str| {
-        let layer = if module == "case" { "compat" } else { module };
-        rows.iter().position(|row| row.contains(&layer))
-    };
+    let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
     let row_of_export = |name: &str| {
         let mut exports = lib.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()?.split_once("::"));
         row_of(exports.find(|(_, items)| items.split(is_separator).any(|item| item == name))?.0)
@@ -688,20 +666,6 @@ fn the_simulator_keeps_its_layers() {
     hold(&["sim/src"], |source| simulator_layers(source, &layer_rows(layers), &lib));
 }
 
-#[test]
-fn workloads_do_not_use_the_released_types() {
-    hold(&["sim/src/profile"], released_types_in_workloads);
-
-    let source = |path: &str, text: &str| Source { path: format!("sim/src/profile/{path}"), text: text.into() };
-    let indirect = source("aof/client.rs", "use super::case::Op;\nuse crate::profile::{Profile, Workload};");
-    assert_eq!(released_types_in_workloads(&indirect).len(), 3);
-
-    let rows = layer_rows("| `profile` | a |\n| `compat` | b |");
-    let direct = "pub use crate::compat::A;\nuse crate::compat::B;\nuse crate::case::Case;";
-    assert_eq!(simulator_layers(&source("aof/mod.rs", direct), &rows, "").len(), 2);
-    assert_eq!(simulator_layers(&source("aof/client.rs", direct), &rows, "").len(), 3);
-}
-
 /// A package cannot include files outside its directory, and a default Windows clone has no symlinks.
 #[test]
 fn files_copied_into_packages_match_their_originals() {
@@ -901,7 +865,7 @@ fn every_corpus_file_is_used() {
         let used = match parts[1] {
             "fuzz" => targets.contains(&format!("\"{}\"", parts[2])),
             // Read as whole directories by the tests that name them.
-            "sim" | "scripts" | "services" => is_named(format!("corpus/{}", parts[1])),
+            "sim" | "scripts" => is_named(format!("corpus/{}", parts[1])),
             "formats" => is_named(parts[parts.len() - 1].to_owned()),
             _ => path.ends_with("README.md"),
         };

@@ -17,7 +17,7 @@ pub extern "C" fn __asan_default_options() -> *const c_char {
 }
 
 pub fn run(case: &Case) {
-    let run = case.workload.profile().run(case);
+    let run = case.run();
     if let Some(violation) = &run.outcome.violation {
         match finished(case, &run).write_failure() {
             Ok(path) => panic!("{violation}; the case is in {}", path.display()),

@@ -4,6 +4,6 @@
 #[path = "../src/simulated.rs"]
 mod simulated;
 
-use aidb_sim::profile::replicated::fuzzed_case;
+use aidb_sim::profile::Profile;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&fuzzed_case(input, &Default::default())));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&Profile::Replicated.fuzzed_case(input, &Default::default())));

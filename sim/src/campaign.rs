@@ -222,7 +222,7 @@ fn run_all(
 pub fn swarm(campaign: &Campaign, profile: Profile, seeds: Range<u64>, progress: &mut dyn FnMut(Progress)) -> Totals {
     let run_one = |number| {
         let case = profile.case(seeds.start + number, &campaign.planted);
-        let run = profile.run(&case);
+        let run = case.run();
         (case, run)
     };
     let mut totals = Totals::default();
@@ -245,8 +245,7 @@ pub fn check(profile: Profile, seeds: Range<u64>) -> Totals {
 
 /// Returns the command that replays a case's seed.
 pub fn replay_line(case: &Case) -> String {
-    let mut line =
-        format!("{} run --seed {} --profile {}", case.workload.profile().command(), case.world.seed, case.profile);
+    let mut line = format!("{} run --seed {} --profile {}", case.profile.command(), case.world.seed, case.profile);
     for planted in &case.world.planted {
         line.push_str(" --planted ");
         line.push_str(planted);
@@ -322,7 +321,7 @@ pub struct Fingerprint {
 
 /// Runs `seed` and returns its fingerprint.
 pub fn fingerprint(profile: Profile, seed: u64) -> Fingerprint {
-    let outcome = profile.run(&profile.case(seed, &BTreeSet::new())).outcome;
+    let outcome = profile.case(seed, &BTreeSet::new()).run().outcome;
     Fingerprint { hash: outcome.hash, events: outcome.events, state: outcome.state_hash }
 }
 
@@ -376,7 +375,7 @@ fn find_planted_bug(profile: Profile, name: &'static str, what: &'static str, se
     let planted = BTreeSet::from([name.to_owned()]);
     for seed in 0..seeds_max {
         let case = profile.case(seed, &planted);
-        let run = profile.run(&case);
+        let run = case.run();
         if run.outcome.violation.is_some() {
             return Mutant { name, what, seeds: seed + 1, found: Some(finished(&case, &run)) };
         }

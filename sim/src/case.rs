@@ -5,7 +5,7 @@
 //!
 //! | field | meaning |
 //! |---|---|
-//! | `format` | 1 |
+//! | `format` | 2 |
 //! | `commit` | the commit that wrote it, if known |
 //! | `profile` | the profile of the workload |
 //! | `world` | seed, fault plan and rates, schedule, planted bugs |
@@ -16,24 +16,25 @@
 //!
 //! Unknown fields are rejected to catch typos in hand-written cases.
 
-use crate::profile::{Profile, Workload};
+use crate::profile::{Profile, Run, Workload};
 use crate::{Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The current `.simcase` format version.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u64 = 2;
 
 /// Everything that determines a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Raw")]
 pub struct Case {
     /// The format version.
-    pub format: u32,
+    pub format: u64,
     /// The commit at which the case was recorded.
     pub commit: String,
-    /// The profile name.
-    pub profile: String,
+    /// The profile.
+    pub profile: Profile,
     /// The simulation settings: seed, faults, schedule and planted bugs.
     pub world: WorldConfig,
     /// The workload.
@@ -50,9 +51,9 @@ pub struct Case {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
-    format: u32,
+    format: u64,
     commit: String,
-    profile: String,
+    profile: Profile,
     world: WorldConfig,
     workload: serde_json::Value,
     violation: Option<Violation>,
@@ -65,30 +66,45 @@ impl TryFrom<Raw> for Case {
 
     fn try_from(raw: Raw) -> Result<Case, String> {
         let Raw { format, commit, profile, world, workload, violation, hash, bites } = raw;
-        let workload = Workload::read(profile.parse()?, workload)?;
+        let workload = Workload::read(profile, workload)?;
         Ok(Case { format, commit, profile, world, workload, violation, hash, bites })
+    }
+}
+
+impl Profile {
+    /// Builds the case for `seed`, with the `planted` bugs enabled.
+    pub fn case(self, seed: u64, planted: &BTreeSet<String>) -> Case {
+        let (world, workload) = self.generate(seed, planted);
+        Case::new(self, world, workload)
+    }
+
+    /// Builds a case from a fuzzer's input. Any input is valid.
+    ///
+    /// # Panics
+    /// Only the profiles `engine`, `aof` and `replicated` have a fuzz target.
+    pub fn fuzzed_case(self, input: &[u8], planted: &BTreeSet<String>) -> Case {
+        let (profile, world, workload) = self.decode(input, planted);
+        Case::new(profile, world, workload)
     }
 }
 
 impl Case {
     /// Builds a case that has not run yet.
-    pub fn new(world: WorldConfig, workload: Workload) -> Case {
-        let profile = workload.profile().name().into();
+    pub fn new(profile: Profile, world: WorldConfig, workload: Workload) -> Case {
         Case { format: FORMAT, commit: commit(), profile, world, workload, violation: None, hash: 0, bites: Vec::new() }
     }
 
-    /// Returns the profile.
+    /// Runs the case.
     ///
-    /// # Errors
-    /// Fails if the profile name is unknown.
-    pub fn profile(&self) -> Result<Profile, String> {
-        self.profile.parse()
+    /// # Panics
+    /// This program lacks the server that the case needs (see [`Profile::can_run`]), or this system lacks clusters.
+    pub fn run(&self) -> Run {
+        self.workload.run(&self.world).0
     }
 
     /// Returns the case itself for `number` 0, and otherwise the same steps with a different seed and schedule. Every
     /// other variant also shifts the explicit disk faults, because a code change may add or remove operations before
     /// them.
-    #[doc(hidden)]
     pub fn variant(&self, number: u64) -> Case {
         let mut case = self.clone();
         let world = &mut case.world;
@@ -113,13 +129,12 @@ impl Case {
 
     /// Returns the first of `count` [variants](Self::variant) that reproduces the recorded failure with the case's
     /// planted bugs enabled.
-    #[doc(hidden)]
     pub fn biting_variant(&self, count: u64) -> Option<Case> {
         let kind = &self.violation.as_ref()?.kind;
         (0..count).map(|number| self.variant(number)).find(|variant| {
             let mut case = variant.clone();
             case.world.planted = self.bites.iter().cloned().collect();
-            case.workload.profile().run(&case).outcome.violation.is_some_and(|violation| violation.kind == *kind)
+            case.run().outcome.violation.is_some_and(|violation| violation.kind == *kind)
         })
     }
 
@@ -130,12 +145,16 @@ impl Case {
     #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     pub fn read(path: &Path) -> Result<Case, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let case: Case = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| format!("{} is not a .simcase: {error}", path.display()))?;
-        if case.format != FORMAT {
-            return Err(format!("{} has format {}, this program reads {FORMAT}", path.display(), case.format));
+        let invalid = |error| format!("{} is not a .simcase: {error}", path.display());
+        let file: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(invalid)?;
+        if let Some(format) = file["format"].as_u64().filter(|format| *format != FORMAT) {
+            return Err(format!(
+                "{} has format {format}, but this program reads only {FORMAT}; run its seed, {}, again to get a new case",
+                path.display(),
+                file["world"]["seed"]
+            ));
         }
-        Ok(case)
+        serde_json::from_value(file).map_err(invalid)
     }
 
     /// Writes a `.simcase` file and creates its directories.
@@ -162,4 +181,35 @@ impl Case {
 /// Returns the build-time value of `AIDB_COMMIT`, or an empty string.
 fn commit() -> String {
     option_env!("AIDB_COMMIT").unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_choice_survives_a_case_file() {
+        for profile in Profile::ALL.iter().filter(|profile| !profile.runs_server()) {
+            for seed in 0..20 {
+                let case = profile.case(seed, &BTreeSet::new());
+                let text = serde_json::to_string(&case).unwrap();
+                assert_eq!(serde_json::from_str::<Case>(&text).unwrap(), case, "{profile} {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_misspelled_setting_is_an_error() {
+        let text = serde_json::to_string(&Profile::Engine.case(0, &BTreeSet::new())).unwrap();
+        let error = serde_json::from_str::<Case>(&text.replace("is_dense", "is_dence")).unwrap_err();
+        assert!(error.to_string().contains("unknown field `is_dence`"), "{error}");
+    }
+
+    #[test]
+    fn a_case_in_another_format_names_its_seed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("old.simcase");
+        crate::report::write(&path, r#"{"format": 1, "profile": "engine", "world": {"seed": 23}}"#).unwrap();
+        assert!(Case::read(&path).unwrap_err().contains("run its seed, 23, again"));
+    }
 }

@@ -95,8 +95,6 @@ pub mod check;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
-#[cfg(feature = "profiles")]
-mod compat;
 mod enumeration;
 mod fault;
 #[cfg(feature = "profiles")]

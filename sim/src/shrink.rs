@@ -97,11 +97,11 @@ impl Trial for Case {
     }
 
     fn run(&self) -> Outcome {
-        self.workload.profile().run(self).outcome
+        Case::run(self).outcome
     }
 
     fn is_long(&self) -> bool {
-        self.workload.profile().runs_server()
+        self.profile.runs_server()
     }
 
     fn finished(&self, outcome: &Outcome) -> Case {

@@ -46,9 +46,9 @@ fn the_same_seed_is_the_same_run() {
 fn a_trace_does_not_change_the_run() {
     aidb_sim_node::simulated::install();
     let mut case = Profile::Node.case(1, &Default::default());
-    let plain = Profile::Node.run(&case).outcome;
+    let plain = case.run().outcome;
     case.world.record_trace = true;
-    let traced = Profile::Node.run(&case).outcome;
+    let traced = case.run().outcome;
     assert_eq!((traced.hash, traced.state_hash), (plain.hash, plain.state_hash));
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
 }
@@ -60,7 +60,7 @@ fn a_trace_does_not_count_as_server_memory() {
     for seed in 0..16 {
         let mut case = case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), &[]);
         case.world.record_trace = true;
-        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "seed {seed}");
+        assert_eq!(case.run().outcome.violation, None, "seed {seed}");
     }
 }
 
@@ -72,7 +72,7 @@ fn harmless_coincidences_are_not_violations() {
     aidb_sim_node::simulated::install();
     for seed in [93_000_053, 93_002_695, 93_004_279] {
         let case = Profile::Node.case(seed, &Default::default());
-        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "seed {seed}");
+        assert_eq!(case.run().outcome.violation, None, "seed {seed}");
     }
 }
 
@@ -82,7 +82,7 @@ fn harmless_coincidences_are_not_violations() {
 fn the_operator_restores_a_corrupt_file_that_has_lost_its_tail() {
     aidb_sim_node::simulated::install();
     let case = Profile::Redis.case(919, &Default::default());
-    assert_eq!(Profile::Redis.run(&case).outcome.violation, None);
+    assert_eq!(case.run().outcome.violation, None);
 }
 
 fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {
@@ -129,7 +129,7 @@ fn assert_rounds_detect(bug: &str, kind: &str, (topology, flags): (Topology, &[&
 
     let violation = |seed: u64, planted: &[&str]| {
         let case = case_without_faults(seed, topology, flags, (0..4).map(step).collect(), planted);
-        Profile::Node.run(&case).outcome.violation
+        case.run().outcome.violation
     };
     let seed = (0..100).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
     assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
@@ -147,7 +147,7 @@ fn a_restore_is_repeated_after_a_power_loss_in_its_first_aof_rewrite() {
     };
     let steps = (0..).zip((24..64).step_by(8)).map(restore).collect();
     let case = case_without_faults(0, Topology::Single, &flags, steps, &[]);
-    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+    assert_eq!(case.run().outcome.violation, None);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_server_restarts_after_a_power_loss_leaves_zeros_in_its_aof() {
             case_without_faults(seed, Topology::Single, &flags, (0..).zip(actions).map(step).collect(), planted);
         case.world.faults.grows_in_order = true;
         case.world.faults.loss_modes = vec![LossMode::Sectors];
-        Profile::Node.run(&case).outcome.violation
+        case.run().outcome.violation
     };
 
     let finds_bug = |seed: &u64| {
@@ -182,7 +182,7 @@ fn a_blocked_reader_on_a_replica_sees_whole_scripts() {
             step(2, 1000, "xread BLOCK 900 STREAMS log $"),
             step(1, 1200, "LUA log;xadd log 1 a 1;xadd log 2 b 2"),
         ];
-        Profile::Node.run(&case_without_faults(0, Topology::Replicas(2), &[], steps, planted)).outcome.violation
+        case_without_faults(0, Topology::Replicas(2), &[], steps, planted).run().outcome.violation
     };
     assert_eq!(violation(&["repl_serves_in_multi"]).expect("the bug is detected").kind, "wrong-wait");
     assert_eq!(violation(&[]), None);
@@ -204,7 +204,7 @@ fn sessions_prefetch_their_keys_while_reads_are_cold() {
         let flags = ["memtable-bytes 65536", "block-cache-bytes 0"];
         let case = case_without_faults(seed, Topology::Single, &flags, (0..).zip(actions).map(step).collect(), &[]);
 
-        let outcome = Profile::Node.run(&case).outcome;
+        let outcome = case.run().outcome;
         assert_eq!(outcome.violation, None, "seed {seed}");
         outcome.marks.contains("server.awaiting_reads")
     };
@@ -305,7 +305,7 @@ fn a_master_loads_its_log_before_it_has_replicas() {
     let flags = ["engine memory", "appendonly yes", "min-replicas-to-write 1"];
     let write = Step::Client { id: 0, client: 0, op: Op { pause_ms: 1500, node: 1, action: Action::Push(1) } };
     let steps = vec![write, Step::Reopen(Default::default())];
-    let outcome = Profile::Node.run(&case_without_faults(0, Topology::Replicas(2), &flags, steps, &[])).outcome;
+    let outcome = case_without_faults(0, Topology::Replicas(2), &flags, steps, &[]).run().outcome;
     assert_eq!(outcome.violation, None);
 }
 
@@ -346,7 +346,7 @@ fn assert_detects(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case)
 }
 
 fn assert_detects_within(seeds: u64, bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
-    let violation = |seed, planted: &[&str]| Profile::Node.run(&case_of(seed, planted)).outcome.violation;
+    let violation = |seed, planted: &[&str]| case_of(seed, planted).run().outcome.violation;
     let seed = (0..seeds).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
     assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
 }
@@ -360,7 +360,7 @@ fn the_allocator_reveals_uncharged_client_state() {
     // A run probes a sample of the commands, so only about one seed in thirty creates a user.
     assert_detects_within(200, "server_definitions_uncharged", "unbounded", case);
     for seed in 0..16 {
-        assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+        assert_eq!(case(seed, &[]).run().outcome.violation, None, "seed {seed}");
     }
 }
 
@@ -399,7 +399,7 @@ fn aborted_shutdown_nosave_does_not_affect_next_shutdown() {
     let mut case = case_without_faults(0, Topology::Replicas(2), &flags, steps_of(actions), &[]);
     case.world.record_trace = true;
 
-    let outcome = Profile::Node.run(&case).outcome;
+    let outcome = case.run().outcome;
     assert_eq!(outcome.violation, None);
     for line in ["shutdown aborted", "saved the RDB file keys=1 "] {
         assert!(outcome.trace.iter().any(|event| event.note.contains(line)), "{line}");
@@ -421,7 +421,7 @@ fn node_reaches_leader_with_zero_cluster_wait() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut case = case_without_faults(0, cluster, &["cluster-wait 0"], Vec::new(), &[]);
     case.world.faults.frame_latency_ns_max = 2_000_000;
-    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+    assert_eq!(case.run().outcome.violation, None);
 }
 
 #[test]
@@ -451,7 +451,7 @@ fn a_standby_cluster_refuses_a_replaced_master() {
         };
         assert_detects("standby_forgets_its_source", "data-given-up", case);
         for seed in 0..24 {
-            assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+            assert_eq!(case(seed, &[]).run().outcome.violation, None, "seed {seed}");
         }
     }
 }
@@ -467,7 +467,7 @@ fn a_standby_resumes_after_the_loss_of_a_leader() {
     };
     assert_detects("standby_backlog_stays_on_leader", "no-progress", case);
     for seed in 0..8 {
-        assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+        assert_eq!(case(seed, &[]).run().outcome.violation, None, "seed {seed}");
     }
 }
 
@@ -477,7 +477,7 @@ fn step_detects(bug: &str, topology: Topology, more_flags: &[&str], action: &Act
     let violation = |seed: u64, planted: &[&str]| {
         let op = Op { pause_ms: 0, node: seed as u8 % topology.nodes() + 1, action: action.clone() };
         let case = case_without_faults(seed, topology, &flags, vec![Step::Client { id: 0, client: 0, op }], planted);
-        let violation = Profile::Node.run(&case).outcome.violation;
+        let violation = case.run().outcome.violation;
         println!("{action:?}, seed {seed}, {planted:?}: {violation:?}");
         violation
     };
@@ -548,7 +548,7 @@ fn old_nodes_expose_planted_format_gate_bugs() {
             if let aidb_sim::profile::Workload::Node(workload) = &mut case.workload {
                 workload.old_nodes.clone_from(&old_nodes);
             }
-            Profile::Node.run(&case).outcome.violation
+            case.run().outcome.violation
         };
         let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
         assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None, "{bug}");
@@ -564,20 +564,6 @@ fn a_user_change_exposes_a_rule_that_bypasses_the_gate() {
     assert!(step_detects("gate_admits_new_rule", cluster, &["compatible-with 0.3.0"], &Action::Change(Metadata::User)));
 }
 
-#[test]
-#[cfg(target_os = "linux")]
-fn cases_of_the_first_release_replay() {
-    aidb_sim_node::simulated::install();
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/released");
-    for profile in [Profile::Redis, Profile::Replica, Profile::Cluster] {
-        let case = Case::read(&dir.join(format!("{profile}.simcase"))).unwrap();
-        assert!(case.workload.needs_server() && case.workload.profile() == profile);
-        let run = profile.run(&case);
-        assert_eq!(run.outcome.violation, None, "{profile}");
-        assert!(run.counts.operations > 0, "{profile}");
-    }
-}
-
 /// Has four clients write three times the cache's capacity, and returns whether any write was rejected.
 fn cache_rejects_write(seed: u64, planted: &[&str]) -> bool {
     let step = |id: u32| {
@@ -587,7 +573,7 @@ fn cache_rejects_write(seed: u64, planted: &[&str]) -> bool {
     let flags = ["engine memory", "maxmemory 1mb", "maxmemory-policy volatile-lru"];
     let mut case = case_without_faults(seed, Topology::Single, &flags, (1..=12).map(step).collect(), planted);
     case.world.record_trace = true;
-    let outcome = Profile::Node.run(&case).outcome;
+    let outcome = case.run().outcome;
     assert_eq!(outcome.violation, None);
     outcome.trace.iter().any(|event| event.note.contains("OOM command"))
 }
@@ -637,7 +623,7 @@ fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
 
     for seed in 0..scaled(1, 10) {
         let case = case_without_faults(seed, Topology::Replicas(2), &flags, (0..48).map(step).collect(), &[]);
-        let outcome = Profile::Node.run(&case).outcome;
+        let outcome = case.run().outcome;
         assert_eq!(outcome.violation, None);
         assert!(outcome.marks.contains("cmd.evicted") && outcome.marks.contains("lsm.flush_sliced"));
     }
@@ -666,7 +652,7 @@ fn assert_resync_without_room([limit, policy]: [&str; 2], requests: &[&str], exp
     let mut case = case_without_faults(0, Topology::Replicas(2), &flags, steps, &[]);
     case.world.faults.capacity_bytes = Some(12 << 20);
     case.world.record_trace = true;
-    let outcome = Profile::Node.run(&case).outcome;
+    let outcome = case.run().outcome;
     assert_eq!(outcome.violation, None);
     let position = |text: &&str| outcome.trace.iter().position(|event| event.note.contains(text)).expect(text);
     assert!(expected.iter().map(position).is_sorted());
@@ -700,7 +686,7 @@ fn readiness_names_maxdisk_when_nothing_can_be_evicted() {
     let mut case = case_without_faults(0, Topology::Single, &flags, steps, &[]);
     case.world.record_trace = true;
 
-    let outcome = Profile::Node.run(&case).outcome;
+    let outcome = case.run().outcome;
     assert_eq!(outcome.violation, None);
     assert!(outcome.trace.iter().any(|event| event.note.contains("writes are refused by maxdisk")));
 }
@@ -741,12 +727,7 @@ fn kept_cases() -> Vec<(PathBuf, Case)> {
 fn kept_cases_pass() {
     for (path, case) in kept_cases() {
         for number in 0..scaled(2, 20) {
-            assert_eq!(
-                Profile::Node.run(&case.variant(number)).outcome.violation,
-                None,
-                "variant {number} of {}",
-                path.display()
-            );
+            assert_eq!(case.variant(number).run().outcome.violation, None, "variant {number} of {}", path.display());
         }
     }
 }

@@ -151,7 +151,7 @@ impl Enumerator<'_> {
         holds.retain(|hold| matches!(hold.at, At::Point(_)) == of_threads);
         // A server's latency rules make no exception for a delayed thread, so stay within the case's own limit.
         let ns_max =
-            if of_threads && case.workload.needs_server() { case.world.faults.behind_ns_max } else { HOLD_NS_MAX };
+            if of_threads && case.profile.runs_server() { case.world.faults.behind_ns_max } else { HOLD_NS_MAX };
         let planned = planner.holds(&holds, &case.world.faults, ns_max);
 
         let counts = self.run_sample(planned.len(), runs_max, &|index| {
@@ -215,5 +215,5 @@ fn with_faults(case: &Case, faults: &[FaultEvent]) -> Case {
 }
 
 fn run(case: &Case) -> Run {
-    case.workload.profile().run(case)
+    case.run()
 }

@@ -10,8 +10,7 @@ use std::process::Command;
 /// Returns whether `argument` refers to a profile or case that this binary cannot run.
 fn needs_server(argument: &str) -> bool {
     if argument.ends_with(".simcase") {
-        return Case::read(argument.as_ref())
-            .is_ok_and(|case| case.workload.needs_server() && !Profile::Node.can_run());
+        return Case::read(argument.as_ref()).is_ok_and(|case| !case.profile.can_run());
     }
     argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
 }

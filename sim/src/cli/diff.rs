@@ -48,6 +48,6 @@ impl Command {
         }
         let mut case = load_case(text, &self.common)?;
         case.world.record_trace = true;
-        Ok(case.profile()?.run(&case).outcome.trace)
+        Ok(case.run().outcome.trace)
     }
 }

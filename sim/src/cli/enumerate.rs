@@ -121,7 +121,7 @@ impl Command {
                 return Err(format!("{} contains no cases", path.display()));
             }
         }
-        if !Profile::Node.can_run() && cases.iter().any(|case| case.workload.needs_server()) {
+        if cases.iter().any(|case| !case.profile.can_run()) {
             return Err(format!("some of these cases need the server: use `{} enum`", Profile::Node.command()));
         }
 
@@ -166,7 +166,7 @@ fn print_failure(case: &Case) {
     }
     match case.write_failure() {
         Ok(path) => {
-            let command = case.workload.profile().command();
+            let command = case.profile.command();
             println!("  replay:  {command} replay {}", path.display());
             println!("  case:    {}", path.display());
             println!("  shrink:  {command} min {}", path.display());

@@ -195,7 +195,7 @@ fn report(case: &Case) {
     match case.write_failure() {
         Ok(path) => {
             println!("  case:    {}", path.display());
-            println!("  shrink:  {} min {}", case.workload.profile().command(), path.display());
+            println!("  shrink:  {} min {}", case.profile.command(), path.display());
         }
         Err(message) => println!("  no case was written: {message}"),
     }

@@ -28,13 +28,12 @@ impl Command {
         let mut clean = true;
         for file in &self.files {
             let case = Case::read(file)?;
-            let profile = case.profile()?;
-            let known = profile.planted_bugs();
+            let known = case.profile.planted_bugs();
             for name in case.world.planted.iter().filter(|name| known.iter().all(|(known, _)| known != name)) {
                 eprintln!("warning: {} plants '{name}', which is not a bug of its profile", file.display());
             }
 
-            let (outcome, uses) = knobs::record(&self.keep, || profile.run(&case).outcome);
+            let (outcome, uses) = knobs::record(&self.keep, || case.run().outcome);
             let same = if outcome.hash == case.hash { "the same run" } else { "differs from the recorded run" };
             match &outcome.violation {
                 Some(violation) => {

@@ -17,7 +17,7 @@ pub(crate) struct Command {
 impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let case = self.common.profile.case(self.seed, &self.common.planted()?);
-        let run = self.common.profile.run(&case);
+        let run = case.run();
         let outcome = &run.outcome;
         let size = Size::of(&case);
         println!(

@@ -41,8 +41,8 @@ impl Command {
         let text = self.seed.map_or_else(|| self.file.clone().unwrap_or_default(), |seed| seed.to_string());
         let mut case = load_case(&text, &self.common)?;
         case.world.record_trace = true;
-        let outcome = case.profile()?.run(&case).outcome;
-        let page = if case.profile()?.runs_server() { page::nodes::page } else { page };
+        let outcome = case.run().outcome;
+        let page = if case.profile.runs_server() { page::nodes::page } else { page };
         let planted: String = case.world.planted.iter().map(|bug| format!(", planted {bug}")).collect();
         let page = || page(&format!("{} {text}{planted}", case.profile), &outcome);
         let events = outcome.trace.iter();

@@ -11,7 +11,7 @@ pub(super) fn serve() -> Result<(), String> {
     for line in std::io::stdin().lines() {
         let line = line.map_err(|error| format!("cannot read the input: {error}"))?;
         let (profile, seed) = parse(&line)?;
-        let outcome = profile.run(&profile.case(seed, &BTreeSet::new())).outcome;
+        let outcome = profile.case(seed, &BTreeSet::new()).run().outcome;
         match outcome.violation {
             Some(violation) => println!("failed {}", violation.to_string().replace('\n', " ")),
             None => println!("passed {:016x}", outcome.hash),

@@ -548,10 +548,10 @@ pub(crate) struct Faults {
     pub(crate) crashes_on: bool,
     /// False while the test has disabled faults.
     pub(crate) faults_on: bool,
-    /// Whether this is a service test, other than the replay of a failure that version 0.3.0 saved.
+    /// Whether this is a service test.
     pub(crate) is_service: bool,
-    /// Whether this is an application's test, other than the replay of a failure that 0.4.0 or earlier saved.
-    pub(crate) is_current_test: bool,
+    /// Whether this is an application's test.
+    pub(crate) is_application_test: bool,
     /// True while a service test holds back seeded disk errors and crashes at disk operations.
     pub(crate) spares_disk: bool,
     listed: BTreeMap<At, Vec<Fault>>,

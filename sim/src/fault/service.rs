@@ -126,7 +126,7 @@ impl Faults {
         rate: Rate,
         generate: impl FnOnce(u64) -> ServiceFault,
     ) -> Option<ServiceFault> {
-        if !self.is_current_test {
+        if !self.is_application_test {
             return None;
         }
         let count = self.event_counts.entry((node, counter)).or_default();

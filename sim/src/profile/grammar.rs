@@ -29,7 +29,7 @@ pub(crate) trait Grammar: for<'a> Arbitrary<'a> {
 }
 
 /// A part of a workload that the shrinker can replace.
-pub(crate) trait Simplify: Clone + PartialEq {
+pub(crate) trait Simplify: Sized {
     /// Returns simpler forms, some of which may equal this one.
     fn simpler(&self) -> Vec<Self>;
 }

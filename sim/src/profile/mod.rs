@@ -6,6 +6,7 @@
 //!
 //! | file | shared by all profiles |
 //! |---|---|
+//! | `catalog.rs`, `workload.rs` | the list of profiles, and the workload of any of them |
 //! | `steps.rs` | client steps, barriers and the `Work` trait |
 //! | `grammar.rs` | operations from a seed or from a fuzzer, and swarm testing |
 //! | `table/` | the features, options and faults of each seed |
@@ -14,24 +15,25 @@
 //! | `drive.rs` | the run: starts, crashes, the final open |
 //! | `moved_dirs.rs` | an operator who moves or deletes the directory of a running store |
 
-pub mod aof;
-pub mod cluster;
+mod aof;
+mod catalog;
+mod cluster;
 mod drive;
 pub mod engine;
 mod focus;
 pub(crate) mod grammar;
 mod moved_dirs;
 pub mod node;
-pub mod replicated;
+mod replicated;
 mod shared;
 pub mod steps;
 pub(crate) mod table;
-pub mod txn;
+mod txn;
+mod workload;
 
 pub use crate::check::Counts;
-pub use crate::compat::{Profile, Workload};
-#[doc(hidden)]
-pub use crate::compat::{redis, replica};
+pub use catalog::Profile;
+pub use workload::Workload;
 
 use crate::Outcome;
 

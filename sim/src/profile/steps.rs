@@ -4,8 +4,8 @@
 //! must reach before any continues. After a crash each client continues after its interrupted step, so every step runs
 //! at most once and every written value is unique.
 //!
-//! A profile defines its operations and the ways its process can exit, and the form that its cases store implements
-//! [`Work`]. This module counts steps, removes them, and splits them into *segments*, the steps between two barriers.
+//! A profile defines its operations and the ways its process can exit, and its workload implements [`Work`]. This
+//! module counts steps, removes them, and splits them into *segments*, the steps between two barriers.
 
 pub use crate::check::value::StepId;
 
@@ -40,25 +40,38 @@ impl<Op: fmt::Debug, End: fmt::Debug> fmt::Display for Step<Op, End> {
 }
 
 /// How a process ends if no fault kills it.
-pub trait Ending: Copy + Default + fmt::Debug {
+pub(crate) trait Ending: Copy + Default + fmt::Debug {
     /// Returns whether the system under test is closed cleanly instead of dropped.
     fn close(self) -> bool;
     /// Returns whether the machine loses power before the next start.
     fn power_loss(self) -> bool;
 }
 
+/// A step that may belong to a client.
+pub(crate) trait ClientStep: fmt::Display {
+    fn client(&self) -> Option<u8>;
+
+    /// Moves the step to another client, if it has one.
+    fn set_client(&mut self, to: u8);
+}
+
+impl<Op: fmt::Debug, End: fmt::Debug> ClientStep for Step<Op, End> {
+    fn client(&self) -> Option<u8> {
+        if let Step::Client { client, .. } = self { Some(*client) } else { None }
+    }
+
+    fn set_client(&mut self, to: u8) {
+        if let Step::Client { client, .. } = self {
+            *client = to;
+        }
+    }
+}
+
 /// A workload, consisting of steps and profile-specific options.
-pub trait Work: Clone + 'static {
-    /// A client operation.
-    type Op: Clone + fmt::Debug;
-    /// How a process ends.
-    type End: Ending;
+pub(crate) trait Work: Clone {
+    type Step: ClientStep;
 
-    /// Returns the steps.
-    fn steps(&self) -> &[Step<Self::Op, Self::End>];
-
-    /// Returns the steps for modification.
-    fn steps_mut(&mut self) -> &mut Vec<Step<Self::Op, Self::End>>;
+    fn steps_mut(&mut self) -> &mut Vec<Self::Step>;
 
     /// Returns shrinking candidates, each with step `at` simplified.
     fn smaller(&self, at: usize) -> Vec<Self>;
@@ -69,18 +82,10 @@ pub trait Work: Clone + 'static {
     /// Briefly describes the system under test.
     fn subject(&self) -> String;
 
-    /// Returns the number of clients.
-    fn clients(&self) -> u8 {
-        client_count(self.steps())
-    }
-
     /// Moves the steps of client `from` to client `to`.
     fn merge_client(&mut self, from: u8, to: u8) {
-        for step in self.steps_mut() {
-            match step {
-                Step::Client { client, .. } if *client == from => *client = to,
-                _ => {}
-            }
+        for step in self.steps_mut().iter_mut().filter(|step| step.client() == Some(from)) {
+            step.set_client(to);
         }
     }
 
@@ -92,44 +97,21 @@ pub trait Work: Clone + 'static {
     }
 
     /// Returns a copy with `change` applied to step `at`, if that is a client operation.
-    fn with_op(&self, at: usize, change: impl FnOnce(&mut Self::Op)) -> Self {
+    fn with_op<Op, End>(&self, at: usize, change: impl FnOnce(&mut Op)) -> Self
+    where
+        Self: Work<Step = Step<Op, End>>,
+    {
         self.with(|workload| {
             if let Step::Client { op, .. } = &mut workload.steps_mut()[at] {
                 change(op);
             }
         })
     }
-
-    /// Adds a few closes and reopens, chosen by `seed`.
-    fn reopen_often(&mut self, seed: u64) {
-        add_reopens(self.steps_mut(), seed);
-    }
 }
-
-/// Implements the associated types and accessors of [`Work`] for a struct with a `steps` field.
-macro_rules! accessors {
-    ($op:ty, $end:ty) => {
-        type Op = $op;
-        type End = $end;
-
-        fn steps(&self) -> &[steps::Step<$op, $end>] {
-            &self.steps
-        }
-
-        fn steps_mut(&mut self) -> &mut Vec<steps::Step<$op, $end>> {
-            &mut self.steps
-        }
-    };
-}
-pub(crate) use accessors;
 
 /// Returns the number of clients, including those below the highest one that have no steps.
-pub(super) fn client_count<Op, End>(steps: &[Step<Op, End>]) -> u8 {
-    let clients = steps.iter().filter_map(|step| match step {
-        Step::Client { client, .. } => Some(client + 1),
-        Step::Reopen(_) => None,
-    });
-    clients.max().unwrap_or(0)
+pub(super) fn client_count(steps: &[impl ClientStep]) -> u8 {
+    steps.iter().filter_map(ClientStep::client).max().map_or(0, |highest| highest + 1)
 }
 
 /// Inserts a few clean closes, at positions chosen by `seed`.
@@ -168,20 +150,15 @@ pub(super) fn generate<Op, End>(
 
 /// The steps between two barriers.
 #[derive(Clone, Debug)]
-pub struct Segment<Op, End> {
+pub(crate) struct Segment<Op, End> {
     /// Each client's steps.
-    pub clients: Vec<Vec<(StepId, Op)>>,
+    pub(crate) clients: Vec<Vec<(StepId, Op)>>,
     /// How the process exits after the segment.
-    pub end: End,
+    pub(crate) end: End,
 }
 
 /// Splits a workload at its barriers. There is always at least one segment, and each has an entry for every client.
-pub fn segments<W: Work>(workload: &W) -> Vec<Segment<W::Op, W::End>> {
-    split(workload.steps())
-}
-
-/// Like [`segments`], for a list of steps.
-pub(super) fn split<Op: Clone, End: Ending>(steps: &[Step<Op, End>]) -> Vec<Segment<Op, End>> {
+pub(super) fn split<Op: Clone + fmt::Debug, End: Ending>(steps: &[Step<Op, End>]) -> Vec<Segment<Op, End>> {
     let clients = usize::from(client_count(steps));
     let empty = || Segment { clients: vec![Vec::new(); clients], end: End::default() };
     let mut finished = Vec::new();

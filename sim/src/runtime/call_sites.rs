@@ -38,7 +38,7 @@ pub(crate) struct CallSites {
 
 impl Core {
     fn is_blocking_test(&self) -> bool {
-        self.faults.is_current_test && self.names.is_empty()
+        self.faults.is_application_test && self.names.is_empty()
     }
 
     /// Records where `fiber` begins to wait, if a fault might need that. Returns whether it did.

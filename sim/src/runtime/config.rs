@@ -9,14 +9,10 @@ use crate::fault::{FaultConfig, FaultEvent, FaultPlan};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Not;
 
 /// The environment variable that selects a single run to replay. Set it to a seed or the path to a saved failure.
 pub const REPLAY: &str = "SIM_REPLAY";
-
-/// Marks the [`WorldConfig`] of an application's test. Failures that 0.4.0 or earlier saved lack the mark, and replay
-/// without the faults that were added later. It is stored among the planted bugs, because the struct cannot gain a
-/// field.
-pub(crate) const TEST_RULES: &str = "aidb-sim: test rules 3";
 
 /// How the scheduler chooses among runnable fibers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +66,18 @@ pub struct WorldConfig {
     pub faults: FaultConfig,
     /// The planted bugs to enable.
     pub planted: BTreeSet<String>,
+    /// Whether this is a run of [`test`](crate::test()), which has further pauses and faults for applications.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_application_test: bool,
+    /// The bytes from which [`Test::input`](crate::Test::input) builds the run's input.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input: Option<Vec<u8>>,
+    /// Whether [`FaultConfig::buggify`] may lower any of AiDb's internal thresholds, and make disk reads cold.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub varies_knobs: bool,
+    /// Whether a crash abandons its threads instead of unwinding them, which leaks their memory.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub abandons_threads: bool,
     /// The step limit. A run that exceeds it is reported as a livelock.
     pub steps_max: u64,
     /// Whether to report a violation if a thread fails to exit after the main thread has returned.
@@ -90,6 +98,10 @@ impl Default for WorldConfig {
             also: Vec::new(),
             faults: FaultConfig::default(),
             planted: BTreeSet::new(),
+            is_application_test: false,
+            input: None,
+            varies_knobs: false,
+            abandons_threads: false,
             steps_max: 20_000_000,
             leak_check: true,
             record_trace: false,

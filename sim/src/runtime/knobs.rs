@@ -6,26 +6,27 @@
 //! | `buggify` | `low_limits` | lowered |
 //! |---|---|---|
 //! | off | off | nothing |
-//! | off | on | most of the [`RELEASED`] knobs and of the undeclared limits |
+//! | off | on | most of the [`LOW_LIMITS`] knobs and of the undeclared limits |
 //! | on | off | one knob in six |
-//! | on | on | most of the released knobs and undeclared limits, and half of the other knobs |
+//! | on | on | most of those, and half of the other knobs |
 //!
-//! `buggify` has this effect only inside [`vary`], which the workloads without a server use. The seeds and saved
-//! failures of an application's test therefore keep their meaning when a knob is added. The same rule selects the
-//! worlds whose disks report cold reads.
+//! `buggify` has this effect only with [`WorldConfig::varies_knobs`], which the workloads without a server set. The
+//! seeds of an application's test therefore keep their meaning when a knob is added. The same rule selects the worlds
+//! whose disks report cold reads.
 
 use crate::base::chooser::roll;
 use crate::runtime::config::WorldConfig;
 use crate::runtime::env::SimEnv;
+use crate::runtime::world;
 use aidb::env::Env;
 use aidb_engine::env::knob::{KnobCrossed, KnobSpec};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-/// The knobs that `low_limits` lowers in every world, with the values that it gave them in version 0.4.0.
-const RELEASED: &[&str] = &[
+/// The knobs that `low_limits` lowers in every world, by halving them.
+const LOW_LIMITS: &[&str] = &[
     "aof.buffer",
     "aof.carried",
     "aof.opens_apart",
@@ -64,24 +65,14 @@ pub(crate) static DECLARED: LazyLock<BTreeMap<&'static str, KnobSpec>> = LazyLoc
     layers.copied().flatten().map(|knob| (knob.name, *knob)).collect()
 });
 
-// These cannot travel in `WorldConfig` and `Outcome`, whose fields are fixed.
 thread_local! {
-    static VARIES: Cell<bool> = const { Cell::new(false) };
+    /// Collects the uses from all worlds on this thread.
     static RECORDING: RefCell<Option<Rc<Recording>>> = const { RefCell::new(None) };
 }
 
-/// Lets the seeds of the worlds that `run` creates lower every declared knob.
-#[cfg(any(test, feature = "profiles"))]
-pub(crate) fn vary<T>(run: impl FnOnce() -> T) -> T {
-    struct Restore(bool);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            VARIES.set(self.0);
-        }
-    }
-
-    let _restore = Restore(VARIES.replace(true));
-    run()
+/// Returns whether the caller is in a world that varies its knobs.
+fn is_varied() -> bool {
+    world::try_current().is_some_and(|world| world.varies_knobs)
 }
 
 /// Returns how the worlds that `run` creates use each knob that they read. Those in `kept` are not lowered.
@@ -96,12 +87,12 @@ pub(crate) fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMa
 
 /// Returns a knob's value for code that has no environment.
 pub(crate) fn current_limit(name: &'static str, production: u64) -> u64 {
-    if VARIES.get() { SimEnv::RUNNING.limit(name, production) } else { production }
+    if is_varied() { SimEnv::RUNNING.limit(name, production) } else { production }
 }
 
 /// Records a crossing for code that has no environment.
 pub(crate) fn current_crossed(name: &'static str) {
-    if VARIES.get() {
+    if is_varied() {
         SimEnv::RUNNING.observe(&KnobCrossed(name));
     }
 }
@@ -159,6 +150,7 @@ impl Draw {
 pub(crate) struct Knobs {
     seed: u64,
     has_low_limits: bool,
+    is_varied: bool,
     /// The inverse probability that a declared knob is lowered, or `None` if none is.
     lowered_one_in: Option<u64>,
     draws: RefCell<BTreeMap<&'static str, Draw>>,
@@ -168,10 +160,11 @@ pub(crate) struct Knobs {
 impl Knobs {
     pub(crate) fn for_new_world(config: &WorldConfig) -> Knobs {
         let has_low_limits = config.faults.low_limits;
-        let varies = VARIES.get() && config.faults.buggify;
+        let varies = config.varies_knobs && config.faults.buggify;
         Knobs {
             seed: config.seed,
             has_low_limits,
+            is_varied: config.varies_knobs,
             lowered_one_in: varies.then_some(if has_low_limits { 2 } else { 6 }),
             draws: RefCell::default(),
             recording: RECORDING.with_borrow(Clone::clone),
@@ -192,7 +185,7 @@ impl Knobs {
         let lowered_to = (value < production).then_some(value.max(knob.min));
         self.update(name, |knob_use| knob_use.lowered_to = lowered_to);
         if let Some(lowered) = lowered_to
-            && VARIES.get()
+            && self.is_varied
         {
             tell(format!("knob {name} is lowered from {production} to {lowered}"));
         }
@@ -221,7 +214,7 @@ impl Knobs {
         }
 
         let knob = DECLARED.get(name);
-        if self.has_low_limits && (knob.is_none() || RELEASED.contains(&name)) {
+        if self.has_low_limits && (knob.is_none() || LOW_LIMITS.contains(&name)) {
             let bits = roll(self.seed, name, 0);
             return if bits.is_multiple_of(4) { Draw::Production } else { Draw::Halved { bits } };
         }
@@ -243,55 +236,61 @@ mod tests {
         WorldConfig { faults: FaultConfig { low_limits, buggify, ..FaultConfig::default() }, ..WorldConfig::calm(seed) }
     }
 
+    fn varied(seed: u64, low_limits: bool, buggify: bool) -> WorldConfig {
+        WorldConfig { varies_knobs: true, ..config(seed, low_limits, buggify) }
+    }
+
     /// Returns the knobs that a world lowers, after checking their values.
     fn lowered(config: &WorldConfig) -> Vec<&'static str> {
         let knobs = Knobs::for_new_world(config);
         let is_lowered = |knob: &&KnobSpec| {
             let value = knobs.value(knob.name, knob.production, drop);
             assert_eq!(knobs.value(knob.name, knob.production, drop), value, "{}", knob.name);
-            assert!(value <= knob.production && (value >= knob.min || RELEASED.contains(&knob.name)), "{}", knob.name);
+            assert!(
+                value <= knob.production && (value >= knob.min || LOW_LIMITS.contains(&knob.name)),
+                "{}",
+                knob.name
+            );
             value < knob.production
         };
         DECLARED.values().filter(is_lowered).map(|knob| knob.name).collect()
     }
 
     #[test]
-    fn other_worlds_lower_only_the_released_knobs() {
+    fn other_worlds_lower_only_the_low_limits() {
         for seed in 0..50 {
-            assert!(lowered(&config(seed, true, true)).iter().all(|name| RELEASED.contains(name)));
+            assert!(lowered(&config(seed, true, true)).iter().all(|name| LOW_LIMITS.contains(name)));
             assert!(lowered(&config(seed, false, true)).is_empty());
         }
         #[cfg(all(feature = "replicated-map", target_os = "linux"))]
-        assert!(RELEASED.iter().all(|name| DECLARED.contains_key(name)));
+        assert!(LOW_LIMITS.iter().all(|name| DECLARED.contains_key(name)));
     }
 
     #[test]
     fn workloads_lower_every_knob_but_few_at_once() {
-        vary(|| {
-            let seeds: Vec<_> = (0..200).map(|seed| lowered(&config(seed, false, true))).collect();
-            assert!(seeds.iter().all(|names| names.len() < DECLARED.len() / 3));
-            assert_eq!(seeds.iter().flatten().collect::<BTreeSet<_>>().len(), DECLARED.len());
-            assert!(lowered(&config(0, false, false)).is_empty());
-        });
+        let seeds: Vec<_> = (0..200).map(|seed| lowered(&varied(seed, false, true))).collect();
+        assert!(seeds.iter().all(|names| names.len() < DECLARED.len() / 3));
+        assert_eq!(seeds.iter().flatten().collect::<BTreeSet<_>>().len(), DECLARED.len());
+        assert!(lowered(&varied(0, false, false)).is_empty());
     }
 
     #[test]
     fn only_workloads_have_cold_reads() {
-        let cold_seeds = || (0..60).filter(|seed| Knobs::for_new_world(&config(*seed, true, true)).has_cold_reads());
-        assert_eq!(cold_seeds().count(), 0);
-        assert!((15..45).contains(&vary(|| cold_seeds().count())));
+        let is_cold = |world: &WorldConfig| Knobs::for_new_world(world).has_cold_reads();
+        assert!(!(0..60).any(|seed| is_cold(&config(seed, true, true))));
+        assert!((15..45).contains(&(0..60).filter(|seed| is_cold(&varied(*seed, true, true))).count()));
     }
 
     #[test]
     fn a_recording_shows_what_was_lowered_and_crossed() {
         let name = "lsm.group_bytes";
-        let config = vary(|| (0..).map(|seed| config(seed, true, true)).find(|world| lowered(world).contains(&name)));
+        let config = (0..).map(|seed| varied(seed, true, true)).find(|world| lowered(world).contains(&name));
         let body = |harness: &mut crate::Harness| {
             current_limit(name, 1 << 20);
             harness.env().limit("lsm.recent", 1 << 20);
             current_crossed(name);
         };
-        let run = || vary(|| crate::run(config.as_ref().unwrap(), body));
+        let run = || crate::run(config.as_ref().unwrap(), body);
 
         let (_, uses) = record(&[], run);
         assert!(uses[name].lowered_to.is_some() && uses[name].is_crossed && !uses["lsm.recent"].is_crossed);

@@ -11,7 +11,7 @@ use crate::base::chooser::{Chooser, Stream, roll, roll_at};
 use crate::base::trace::{Event, Trace};
 use crate::fault::Faults;
 use crate::runtime::call_sites::CallSites;
-use crate::runtime::config::{Schedule, Switch, TEST_RULES, WorldConfig};
+use crate::runtime::config::{Schedule, Switch, WorldConfig};
 use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
 use crate::runtime::probes::Probes;
@@ -210,7 +210,7 @@ impl Core {
         };
 
         let mut faults = Faults::new(seed, &config.faults, &config.plan, &config.also, nodes);
-        faults.is_current_test = config.planted.contains(TEST_RULES);
+        faults.is_application_test = config.is_application_test;
         Core {
             seed,
             trace: Trace::new(config.record_trace),

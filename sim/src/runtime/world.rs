@@ -42,8 +42,6 @@ pub(crate) const POISONED: &str = "PoisonError";
 const NO_RUNTIME_HINT: &str = "\n  A simulated job has no tokio runtime. Pass it a Handle, and replace \
     `handle.block_on(future)` with `aidb_sim::block_on(handle.spawn(future))`.";
 
-/// Among the planted bugs, this makes a crash abandon its threads instead of unwinding them, which leaks their memory.
-pub(crate) const NO_UNWINDING: &str = "aidb-sim: crashes do not unwind";
 /// Called if a destructor panics during a crash. A process that can start the run again does not return from it.
 pub(crate) static ON_PANIC_IN_CRASH: OnceLock<fn()> = OnceLock::new();
 
@@ -80,6 +78,8 @@ pub(crate) struct World {
     dying_ops: Cell<u32>,
     crash: Cell<Option<Crash>>,
     planted: Vec<String>,
+    abandons_threads: bool,
+    pub(super) varies_knobs: bool,
     seed: u64,
     heartbeat: Option<Arc<Heartbeat>>,
 }
@@ -270,6 +270,8 @@ impl World {
             machines: RefCell::new(Machines::new(nodes)),
             disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             planted: config.planted.iter().cloned().collect(),
+            abandons_threads: config.abandons_threads,
+            varies_knobs: config.varies_knobs,
             seed: config.seed,
             heartbeat: Heartbeat::for_new_world(config.seed),
             surveys: Surveys::for_new_world(),
@@ -347,10 +349,10 @@ impl World {
     }
 
     /// May pause the `node` of fiber `me` as it wakes up, so that even an effect on the test's own state can be late.
-    /// Only applications' tests have these points, because they would shift the pauses of earlier saved failures.
+    /// Only applications' tests have these points.
     pub(crate) fn wakeup_point(&self, me: u32, node: u8) {
         let mut core = self.core.borrow_mut();
-        if core.faults.is_current_test
+        if core.faults.is_application_test
             && let Some(ns) = core.begin_due_pause(node)
         {
             drop(core);
@@ -600,7 +602,7 @@ impl World {
 
     /// Resumes a killed fiber so that its destructors run.
     fn unwind(&self, mut fiber: Fiber, id: u32, name: &str) {
-        if self.planted(NO_UNWINDING) {
+        if self.abandons_threads {
             return fiber.leak();
         }
         self.dying_ops.set(0);

@@ -46,7 +46,7 @@ const OPTIONS_WITHOUT_ROW: &[(&str, &str)] = &[
     ("scrub_every", "row idle_job"),
     ("create_if_missing dry_run options", "checkpoints and repairs use both settings"),
     ("pressure_timeout", "every wakeup during a longer wait would have to be simulated"),
-    ("prefix attempts_max", "a released case has no field for them"),
+    ("prefix attempts_max", "a gap: the `aof` profile leaves both at their defaults"),
 ];
 
 /// Concatenates the Rust files at or below `path`, except tests and formats.

@@ -7,9 +7,6 @@ use aidb_sim::campaign::{self};
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
-/// The first of the seeds that `sim sweep` calls `raft`.
-const RAFT_SEED: u64 = 900_000_000_000_000;
-
 #[test]
 #[ignore = "long: run with --ignored"]
 fn random_seeds_pass() {
@@ -33,18 +30,19 @@ fn runs_are_deterministic() {
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found() {
     assert_found(Profile::Cluster, &[], 2_000);
+    assert_found(Profile::Raft, &[], 2_000);
 }
 
 #[test]
 fn raft_runs_are_deterministic() {
-    assert_deterministic(Profile::Cluster, RAFT_SEED..RAFT_SEED + scaled(2, 40));
+    assert_deterministic(Profile::Raft, 0..scaled(2, 40));
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn most_raft_seeds_install_snapshots_and_drop_replicas() {
     let runs = scaled(10, 1_000);
-    let totals = campaign::check(Profile::Cluster, RAFT_SEED..RAFT_SEED + runs);
+    let totals = campaign::check(Profile::Raft, 0..runs);
     for mark in ["raft.snapshot_taken", "raft.replica_renewed"] {
         assert!(totals.marks[mark] > runs / 2, "only {} of the runs reached {mark}", totals.marks[mark]);
     }
@@ -52,9 +50,10 @@ fn most_raft_seeds_install_snapshots_and_drop_replicas() {
 
 #[test]
 fn a_few_raft_seeds_find_snapshot_and_membership_bugs() {
+    const FIRST_SEED: u64 = 900_000_000_000_000;
     for bug in ["raft_part_begins_late", "raft_member_commit_not_synced", "raft_tombstone_not_synced"] {
         let planted = [bug.to_owned()].into();
-        let fails = |seed| Profile::Cluster.run(&Profile::Cluster.case(seed, &planted)).outcome.violation.is_some();
-        assert!((RAFT_SEED..RAFT_SEED + 5).any(fails), "{bug} was not found");
+        let fails = |seed| Profile::Raft.case(seed, &planted).run().outcome.violation.is_some();
+        assert!((FIRST_SEED..FIRST_SEED + 5).any(fails), "{bug} was not found");
     }
 }

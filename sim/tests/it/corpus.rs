@@ -23,9 +23,9 @@ fn every_case_passes_and_still_detects_its_bugs() {
     assert!(cases.len() >= 3, "the corpus is missing");
     for path in cases {
         let mut case = Case::read(&path).unwrap_or_else(|message| panic!("{message}"));
-        let profile = case.profile().unwrap();
         let name = path.display();
-        if profile == Profile::Cluster && !cfg!(target_os = "linux") {
+        if matches!(case.profile, Profile::Cluster | Profile::Raft | Profile::Replicated) && !cfg!(target_os = "linux")
+        {
             continue;
         }
         if !case.bites.is_empty() {
@@ -33,7 +33,7 @@ fn every_case_passes_and_still_detects_its_bugs() {
         }
 
         case.world.planted.clear();
-        if let Some(violation) = profile.run(&case).outcome.violation {
+        if let Some(violation) = case.run().outcome.violation {
             panic!("{name}: {violation}");
         }
     }

@@ -24,19 +24,19 @@ fn difference_for(bug: &str) -> Difference {
 #[ignore = "long: run with --ignored"]
 fn searching_l0_oldest_first_changes_results() {
     let shrunk = difference_for("l0_newest_order_wrong");
-    assert!(shrunk.log.steps.len() <= 8 && shrunk.changed().len() <= 4, "{shrunk}");
+    assert!(shrunk.steps() <= 8 && shrunk.changed().len() <= 4, "{shrunk}");
 }
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn dropping_tombstones_early_changes_results() {
     let shrunk = difference_for("compaction_drops_tombstone_early");
-    assert!(shrunk.log.steps.len() <= 20 && shrunk.changed().len() <= 8, "{shrunk}");
+    assert!(shrunk.steps() <= 20 && shrunk.changed().len() <= 8, "{shrunk}");
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn dropping_versions_visible_to_a_snapshot_changes_results() {
     let shrunk = difference_for("compaction_ignores_snapshots");
-    assert!(shrunk.log.steps.len() <= 20 && shrunk.changed().len() <= 8, "{shrunk}");
+    assert!(shrunk.steps() <= 20 && shrunk.changed().len() <= 8, "{shrunk}");
 }

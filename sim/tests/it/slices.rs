@@ -7,7 +7,8 @@ use aidb_sim::test_scale::scaled;
 fn sliced_case(seed: u64) -> Case {
     let mut case = Profile::Engine.case(seed, &Default::default());
     let Workload::Engine(workload) = &mut case.workload else { unreachable!("the profile generates its own workload") };
-    // The profile sets a disk limit for this memtable size, and low limits shrink the slices.
+    // This is the smallest memtable that allows slices, and low limits shrink them.
+    workload.has_disk_limit = true;
     workload.options.memtable_bytes = 32 << 10;
     workload.options.table_bytes = 32 << 10;
     case.world.faults.low_limits = true;
@@ -19,7 +20,7 @@ fn sliced_case(seed: u64) -> Case {
 fn no_seed_violates_anything_under_a_disk_limit() {
     let mut sliced_runs = 0;
     for seed in 0..scaled(40, 1000) {
-        let outcome = Profile::Engine.run(&sliced_case(seed)).outcome;
+        let outcome = sliced_case(seed).run().outcome;
         assert_eq!(outcome.violation, None, "seed {seed}");
         sliced_runs += u32::from(outcome.marks.contains("lsm.flush_sliced"));
     }

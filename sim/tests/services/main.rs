@@ -3,8 +3,6 @@
 
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 mod replicated;
-mod saved;
-mod shop;
 mod supervisor;
 mod tcp;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -208,24 +206,16 @@ fn faults_that_cannot_be_injected_cause_warnings() {
 }
 
 #[test]
-fn failures_saved_by_releases_replay_exactly() {
-    if let Ok(expected) = std::env::var("EXPECTED") {
-        assert_fails(&[&expected], || saved::run(&std::env::var("FILE").unwrap()));
+fn a_failure_from_another_version_names_its_seed() {
+    if std::env::var_os(aidb_sim::REPLAY).is_some() {
+        assert_fails(&["run its seed again with SIM_REPLAY=18"], || fault_free().services(|_| {}));
         return;
     }
 
-    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../corpus/services");
-    let index = std::fs::read_to_string(format!("{dir}/expected.txt")).unwrap();
-    assert_eq!(index.lines().count() + 1, std::fs::read_dir(dir).unwrap().count());
-    for line in index.lines() {
-        let (file, expected) = line.split_once(": ").unwrap();
-        // This failure depends on a hermetic clock.
-        if file.starts_with("stamps") && !cfg!(all(target_os = "linux", target_env = "gnu")) {
-            continue;
-        }
-        let variables = [(aidb_sim::REPLAY, &*format!("{dir}/{file}")), ("FILE", file), ("EXPECTED", expected)];
-        run_child("failures_saved_by_releases_replay_exactly", &variables);
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("shop-18.json");
+    std::fs::write(&file, r#"{"format": 1, "test": "shop", "world": {"seed": 18}}"#).unwrap();
+    run_child("a_failure_from_another_version_names_its_seed", &[(aidb_sim::REPLAY, file.to_str().unwrap())]);
 }
 
 #[test]

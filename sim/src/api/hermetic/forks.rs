@@ -13,7 +13,6 @@ use crate::api::supervisor::{Mailbox, die_with_parent};
 use crate::api::test::coverage::note_escape;
 use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
 use crate::runtime::survey::{DiskPoint, DiskSurvey, Surveyed};
-use crate::runtime::world::NO_UNWINDING;
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -174,8 +173,8 @@ impl<'a> Forks<'a> {
                     let hang_timeout = isolation.hang_timeout.min(REPEATED_HANG_TIMEOUT + 4 * self.longest_stall.get());
                     self.isolation.set(Isolation { hang_timeout, ..isolation });
                 }
-                let mut world = fork.world.clone();
-                if remains.is_in_crash && world.planted.insert(NO_UNWINDING.to_owned()) {
+                if remains.is_in_crash && !fork.world.abandons_threads {
+                    let world = WorldConfig { abandons_threads: true, ..fork.world.clone() };
                     return self.execute(world, job, fork.shows_output);
                 }
                 remains.into_outcome()

@@ -8,7 +8,6 @@ use crate::WorldConfig;
 use crate::api::services::is_client;
 use crate::base::chooser::roll;
 use crate::runtime::call_sites;
-use crate::runtime::config::TEST_RULES;
 use crate::runtime::scheduler::{Core, wall_start_us};
 use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::{self, World};
@@ -38,8 +37,6 @@ struct Sandbox {
     /// Each node has its own sequence, so that removing a fault on one does not reshuffle the others.
     random_words: [u64; NODES],
     polling: Polling,
-    /// False for the replay of a failure that 0.4.0 or earlier saved.
-    is_current_test: bool,
     allows_escapes: bool,
     escape: Option<String>,
 }
@@ -115,7 +112,6 @@ pub(super) fn enter(world: &WorldConfig, allows_escapes: bool) {
         latest_ns: [0; NODES],
         random_words: [0; NODES],
         polling: Polling::default(),
-        is_current_test: world.planted.contains(TEST_RULES),
         allows_escapes,
         escape: None,
     };
@@ -143,7 +139,7 @@ pub(super) fn is_active() -> bool {
 
 /// Returns whether the calling thread must not learn how many cores the machine has.
 pub(super) fn hides_cores() -> bool {
-    with_sandbox(|sandbox| sandbox.is_current_test) == Some(true)
+    with_sandbox(|_| ()).is_some()
 }
 
 fn with_sandbox<R>(access: impl FnOnce(&mut Sandbox) -> R) -> Option<R> {
@@ -222,9 +218,7 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
 impl Sandbox {
     /// Counts a clock reading at the simulated time `now`, and returns how far polling has put the clocks ahead.
     fn count_reading(&mut self, now: Duration) -> Duration {
-        if self.is_current_test {
-            self.polling.count(now);
-        }
+        self.polling.count(now);
         self.polling.ahead
     }
 }
@@ -275,7 +269,7 @@ pub(super) fn is_on_simulated_disk(path: &Path) -> bool {
 pub(super) fn note_real_file() {
     if let Some(world) = world::try_current()
         && let Ok(mut core) = world.core.try_borrow_mut()
-        && core.faults.is_current_test
+        && core.faults.is_application_test
         && is_live_program(&world, &core, current_node(&core))
     {
         core.coverage_points.insert(REAL_FILES);

@@ -95,7 +95,7 @@ impl Driver {
         let world = host::world();
         let is_hermetic = isolation.search.is_some();
         // A real thread could wake a task unnoticed.
-        let is_watched = is_hermetic && !isolation.allows_escapes && with_state(|state| !state.is_legacy);
+        let is_watched = is_hermetic && !isolation.allows_escapes;
         world.tasks.io.is_watched.set(is_watched);
         let detects_idle_time = is_watched && check_probes(&world);
 
@@ -113,7 +113,7 @@ impl Driver {
             .tcp_capacity(TCP_CAPACITY)
             .build();
         let has_random_faults = world.core.borrow().faults.config != FaultConfig::default();
-        world.core.borrow_mut().faults.is_service = with_state(|state| !state.is_legacy);
+        world.core.borrow_mut().faults.is_service = true;
         world.machines.borrow_mut().prepare(with_state(|state| state.nodes.len() as u8));
         world.tasks.survives_panic.set(Some(state::survives_panic));
         world.tasks.polled_node.set(Some(state::polled_node));
@@ -268,9 +268,7 @@ impl Driver {
             for (node, _) in &self.hosts {
                 supervisor::supervise(state, *node);
             }
-            if !state.is_legacy {
-                self.inject_host_faults(state);
-            }
+            self.inject_host_faults(state);
         });
         if let Some(crash) = planned_crash {
             self.env.crash_nodes(crash.node, crash.loss);
@@ -385,9 +383,6 @@ impl Driver {
 
     fn may_be_stuck(&self, state: &State) -> bool {
         let now = Duration::from_nanos(now_ns());
-        if state.is_legacy {
-            return now >= BUSY_TIME_MAX;
-        }
         let is_overdue = self.busy_time >= BUSY_TIME_MAX.saturating_add(state.timeout)
             || now >= TOTAL_TIME_MAX.saturating_add(state.timeout);
         is_overdue && now_ns() >= self.planner.long_faults_end_ns
@@ -406,9 +401,8 @@ impl Driver {
         with_state(|state| {
             state.partitions.clear();
             end_long_faults(state);
-            let is_legacy = state.is_legacy;
             for &(node, _) in &self.hosts {
-                recovery = recovery.max(supervisor::repair(node, state.node(node), is_legacy));
+                recovery = recovery.max(supervisor::repair(node, state.node(node)));
             }
         });
         self.stop_faults(recovery);

@@ -95,7 +95,6 @@ impl Test {
 
     #[track_caller]
     pub(crate) fn run_services(mut self, setup: &dyn Fn(Sim, &WorldConfig)) {
-        self = self.plant(state::CURRENT_RULES);
         self.default_faults = FaultConfig::survivable_by_services;
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());

@@ -172,9 +172,6 @@ impl Network {
     /// After a power loss, a peer notices nothing until it sends. We exempt a client that is waiting for a reply, as if
     /// it were retransmitting its request, so that a test's own requests need no timeouts.
     fn survives_crash(&self, Header { sockets, kind }: Header, to: u8, has_power: bool, state: &mut State) -> bool {
-        if state.is_legacy {
-            return true;
-        }
         let is_idle = self.last_data_ns.get(&sockets).is_some_and(|at_ns| at_ns + REPLY_GAP_NS <= state::now_ns());
         let awaits_reply = !state.node(to).is_host && !is_idle;
         kind != Kind::Datagram && (has_power || awaits_reply || state.endpoints.has_keepalive((sockets.1, sockets.0)))

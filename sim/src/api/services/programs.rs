@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// Returns the main task of a host's new process. Must be called in its runtime, outside a step.
 pub(super) fn start_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> impl Future<Output = SimResult> {
     // A new runtime's clock starts at zero, but the host's clock must not go back.
-    idle::advance_clock(with_state(|state| if state.is_legacy { Duration::ZERO } else { state.clock }));
+    idle::advance_clock(with_state(|state| state.clock));
     watch_local_tasks(run_host(node, main))
 }
 

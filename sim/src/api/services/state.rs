@@ -20,9 +20,6 @@ use tokio::sync::oneshot;
 
 /// Fault events identify a node by one byte.
 const NODES_MAX: usize = 250;
-/// Marks a [`WorldConfig`] as following the current rules. It is stored among the planted bugs, because that struct
-/// cannot gain a field.
-pub(super) const CURRENT_RULES: &str = "aidb-sim: service rules 2";
 
 thread_local! {
     static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
@@ -136,8 +133,6 @@ pub(super) struct Node {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) seed: u64,
-    /// Whether this run replays a failure that version 0.3.0 saved, and must therefore keep that version's timing.
-    pub(super) is_legacy: bool,
     /// The time on tokio's clocks between steps, and how much of it was skipped.
     pub(super) clock: Duration,
     pub(super) skipped: Duration,
@@ -173,7 +168,6 @@ impl State {
     pub(super) fn install(config: &WorldConfig, wants_hermetic: bool) -> StateGuard {
         let state = State {
             seed: config.seed,
-            is_legacy: !config.planted.contains(CURRENT_RULES),
             wants_hermetic,
             tick: Duration::from_millis(5),
             timeout: Duration::from_secs(60),
@@ -232,7 +226,7 @@ impl State {
     }
 
     pub(super) fn is_paused(&self, node: u8) -> bool {
-        !self.is_legacy && host::world().core.borrow().is_paused(node)
+        host::world().core.borrow().is_paused(node)
     }
 
     /// Wakes the tasks whose conditions hold.
@@ -273,11 +267,7 @@ pub(super) fn try_with_state<R>(access: impl FnOnce(&mut State) -> R) -> Option<
 
 /// Suspends the calling task until `condition` holds, checking once per step.
 pub(super) async fn wait_until(condition: impl Fn(&mut State) -> bool + 'static) {
-    if with_state(|state| state.is_legacy) {
-        while !with_state(&condition) {
-            tokio::time::sleep(with_state(|state| state.tick)).await;
-        }
-    } else if !with_state(&condition) {
+    if !with_state(&condition) {
         // The driver does the checking, because a task that polls is never idle.
         let (sender, receiver) = oneshot::channel();
         with_state(|state| state.waiters.push((Box::new(condition), sender)));

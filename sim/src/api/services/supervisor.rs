@@ -77,7 +77,7 @@ pub(super) fn begin_exit(state: &mut State, node: u8) -> bool {
     if host.exit.is_none() || !host.status.is_running() || host.paused_until_ns.is_some() {
         return false;
     }
-    if !host::world().core.borrow().faults.is_current_test || !has_unfinished_jobs(node) {
+    if !has_unfinished_jobs(node) {
         return false;
     }
 
@@ -95,7 +95,6 @@ fn has_unfinished_jobs(node: u8) -> bool {
 pub(super) fn supervise(state: &mut State, node: u8) {
     let world = host::world();
     let now_ns = now_ns();
-    let is_legacy = state.is_legacy;
     let host = state.node(node);
     match host.status {
         Status::Down { .. } | Status::Finished => return,
@@ -119,8 +118,7 @@ pub(super) fn supervise(state: &mut State, node: u8) {
     }
 
     let mut machines = world.machines.borrow_mut();
-    let has_failed =
-        if is_legacy { machines.get(node).disk_errors_ns.is_some() } else { machines.get(node).has_io_error };
+    let has_failed = machines.get(node).has_io_error;
     if has_failed && host.restart_at_ns.is_none() && matches!(host.policy, RestartPolicy::AfterIoError) {
         host.restart_at_ns = Some(reaction_time(node, host));
     }
@@ -216,7 +214,7 @@ pub(super) fn end_long_fault(host: &mut Node) {
 }
 
 /// Repairs a host for `settle`, and returns how long it may take to recover through no fault of its own.
-pub(super) fn repair(node: u8, host: &mut Node, is_legacy: bool) -> Duration {
+pub(super) fn repair(node: u8, host: &mut Node) -> Duration {
     let world = host::world();
     let mut machines = world.machines.borrow_mut();
     let machine = machines.get(node);
@@ -231,7 +229,6 @@ pub(super) fn repair(node: u8, host: &mut Node, is_legacy: bool) -> Duration {
     let mut recovery = if host.kill_at_ns.is_some() { GRACE_PERIOD } else { Duration::ZERO };
     if let Some((first_ns, last_ns)) = machine.disk_errors_ns
         && !machine.has_io_error
-        && !is_legacy
     {
         // A store backs off exponentially, so it recovers quickly from a disk that was full only briefly.
         let backoff = Duration::from_nanos(last_ns - first_ns + stalled_ns());

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Limits the shrinking of a hang, because each attempt has to be timed out.
 const HANG_SHRINK_TIME: Duration = Duration::from_secs(60);
 /// The format version for saved failures.
-const FORMAT: u32 = 1;
+const FORMAT: u64 = 2;
 
 const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. Look for real files \
     or threads, the process ID, the CPU's cycle counter, and memory addresses, which also seed ahash and hashbrown's \
@@ -132,7 +132,7 @@ impl Search<'_> {
     }
 
     fn describe_input(&self, world: &WorldConfig) -> Option<String> {
-        self.test.input?.describe(&input::bytes_of(world)?)
+        self.test.input?.describe(world.input.as_deref()?)
     }
 
     /// Returns the smallest failing configuration found, and how many runs the search took.
@@ -253,7 +253,7 @@ impl Search<'_> {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SavedFailure {
-    format: u32,
+    format: u64,
     test: String,
     /// The `Debug` text of the generated input, whose bytes are part of `world`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -266,11 +266,15 @@ impl SavedFailure {
     fn read(path: &Path) -> Result<SavedFailure, String> {
         let fail = |error: &dyn Display| format!("{} is neither a seed nor a saved failure: {error}", path.display());
         let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
-        let saved: SavedFailure = serde_json::from_str(&text).map_err(|error| fail(&error))?;
-        match saved.format {
-            FORMAT => Ok(saved),
-            other => Err(format!("{} has format {other}, this version reads {FORMAT}", path.display())),
+        let file: serde_json::Value = serde_json::from_str(&text).map_err(|error| fail(&error))?;
+        if file["format"].as_u64().is_some_and(|format| format != FORMAT) {
+            return Err(format!(
+                "{} was saved by another version of aidb-sim; run its seed again with {REPLAY}={}",
+                path.display(),
+                file["world"]["seed"]
+            ));
         }
+        serde_json::from_value(file).map_err(|error| fail(&error))
     }
 
     fn write(&self, path: &Path) -> Result<(), String> {

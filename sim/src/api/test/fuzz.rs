@@ -10,12 +10,12 @@
 //!
 //! Numbers are little-endian, and zeros mean no fault and no preemption. Each field has a fixed place, so that a
 //! mutation changes one thing. LibFuzzer starts with four bytes and is slow to allow more, so the seed supplies the
-//! fields that are missing. Only saved failures, not these bytes, keep their meaning in later versions.
+//! fields that are missing. Their meaning may change in later versions.
 
 use super::coverage::Coverage;
 use super::failure::Failure;
 use super::search::Search;
-use super::{Test, input, test};
+use super::{Test, test};
 use crate::enumeration::spread;
 use crate::{FaultEvent, FaultPlan, Loss, REPLAY, Schedule, WorldConfig, roll};
 use std::path::Path;
@@ -74,7 +74,7 @@ impl Search<'_> {
         let mut world = WorldConfig { schedule: schedule(policy), ..self.test.world(seed) };
         if let Some(input) = self.test.input {
             let bytes = if input_bytes.is_empty() { input.generate(seed) } else { input.trim(input_bytes)? };
-            input::store(&mut world, &bytes);
+            world.input = Some(bytes);
         }
 
         let mut coverage = Coverage::start();

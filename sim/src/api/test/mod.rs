@@ -20,7 +20,6 @@ pub(crate) use nodes::run_until_done;
 pub use nodes::{NodesTest, SimNode};
 
 use crate::report::page::{self, View};
-use crate::runtime::config::TEST_RULES;
 use crate::runtime::watchdog::Watchdog;
 use crate::story::process;
 use crate::{Exit, FaultConfig, Harness, Loss, SimEnv, WorldConfig, host, roll};
@@ -96,7 +95,7 @@ pub fn test(seeds: Range<u64>) -> Test {
         default_faults: FaultConfig::survivable,
         input: None,
         fuzz_data: None,
-        planted: BTreeSet::from([TEST_RULES.to_owned()]),
+        planted: BTreeSet::new(),
         checks_each_crash: true,
         enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
@@ -338,11 +337,6 @@ fn final_power_loss() -> Option<Loss> {
     let mut core = world.core.borrow_mut();
     let is_due = roll(world.seed(), "power loss at the end", 0).is_multiple_of(2);
     let generated = is_due.then(|| core.faults.loss(roll(world.seed(), "loss", u64::MAX)));
-    // The failures that earlier versions saved do not list this fault.
-    if !core.faults.is_current_test {
-        return generated;
-    }
-
     let loss = core.faults.final_outage(generated);
     core.trace_faults();
     loss

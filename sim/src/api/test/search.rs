@@ -6,7 +6,7 @@
 use super::coverage::Coverage;
 use super::failure::Failure;
 use super::runner::Runner;
-use super::{Test, fault_pairs, fuzz, input};
+use super::{Test, fault_pairs, fuzz};
 use crate::enumeration::{spread, with_only};
 use crate::report::page::View;
 use crate::runtime::survey::{DiskPoint, Surveyed};
@@ -67,7 +67,7 @@ impl Test {
     /// Returns the configuration of a seed, without its input.
     pub(super) fn world(&self, seed: u64) -> WorldConfig {
         let faults = self.faults.as_deref().unwrap_or(&self.default_faults)(seed);
-        WorldConfig { faults, planted: self.planted.clone(), ..WorldConfig::calm(seed) }
+        WorldConfig { faults, planted: self.planted.clone(), is_application_test: true, ..WorldConfig::calm(seed) }
     }
 }
 
@@ -143,7 +143,7 @@ impl Search<'_> {
     fn seeded(&self, seed: u64) -> WorldConfig {
         let mut world = self.test.world(seed);
         if let Some(input) = self.test.input {
-            input::store(&mut world, &input.generate(seed));
+            world.input = Some(input.generate(seed));
         }
         world
     }

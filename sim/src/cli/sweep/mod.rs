@@ -14,7 +14,6 @@ use crate::Violation;
 use crate::campaign::replay_line;
 use crate::case::Case;
 use crate::check::checker;
-use crate::compat::cluster::{raft, replicated};
 use crate::profile::Profile;
 use crate::runtime::knobs::DECLARED;
 use crate::shrink::Size;
@@ -73,34 +72,11 @@ pub(crate) struct Command {
     worker: bool,
 }
 
-/// A `--profile` value, such as `engine` or `engine:200..900`. The names `raft` and `replicated` select parts of the
-/// `cluster` seeds.
+/// A `--profile` value, such as `engine` or `engine:200..900`.
 #[derive(Clone, Debug)]
-pub(super) struct ProfileSeeds {
+struct ProfileSeeds {
     profile: Profile,
-    /// An offset added to every seed in the range.
-    first_seed: u64,
     seeds: Option<Range<u64>>,
-}
-
-impl ProfileSeeds {
-    fn of(profile: Profile) -> ProfileSeeds {
-        ProfileSeeds { profile, first_seed: 0, seeds: None }
-    }
-
-    fn raft() -> ProfileSeeds {
-        ProfileSeeds { first_seed: raft::SEEDS.start, ..ProfileSeeds::of(Profile::Cluster) }
-    }
-
-    fn replicated() -> ProfileSeeds {
-        ProfileSeeds { first_seed: replicated::FIRST_SEED, ..ProfileSeeds::of(Profile::Cluster) }
-    }
-
-    /// Returns the profile and its seed range, which defaults to `default_seeds`.
-    pub(super) fn resolve(&self, default_seeds: &Range<u64>) -> (Profile, Range<u64>) {
-        let seeds = self.seeds.as_ref().unwrap_or(default_seeds);
-        (self.profile, seeds.start.saturating_add(self.first_seed)..seeds.end.saturating_add(self.first_seed))
-    }
 }
 
 impl FromStr for ProfileSeeds {
@@ -108,19 +84,14 @@ impl FromStr for ProfileSeeds {
 
     fn from_str(text: &str) -> Result<ProfileSeeds, String> {
         let (name, range) = text.split_once(':').map_or((text, None), |(name, range)| (name, Some(range)));
-        let selection = match name {
-            "raft" => ProfileSeeds::raft(),
-            "replicated" => ProfileSeeds::replicated(),
-            _ => ProfileSeeds::of(name.parse()?),
-        };
-        Ok(ProfileSeeds { seeds: range.map(seeds).transpose()?, ..selection })
+        Ok(ProfileSeeds { profile: name.parse()?, seeds: range.map(seeds).transpose()? })
     }
 }
 
-/// Returns the `--profile` values that together cover everything that this binary can run.
-pub(super) fn default_profiles() -> Vec<&'static str> {
+/// Returns the profiles that together cover everything that this binary can run.
+fn default_profiles() -> Vec<ProfileSeeds> {
     let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
-    runnable.map(|profile| profile.name()).chain(["raft", "replicated"]).collect()
+    runnable.map(|&profile| ProfileSeeds { profile, seeds: None }).collect()
 }
 
 /// Parses `A..B`, or the open-ended range `A..`.
@@ -135,10 +106,11 @@ impl Command {
             return worker::serve().map(|()| true);
         }
         let profiles = match &self.profile[..] {
-            [] => default_profiles().into_iter().map(str::parse).collect::<Result<_, _>>()?,
+            [] => default_profiles(),
             profiles => profiles.to_vec(),
         };
-        let selections: Vec<_> = profiles.iter().map(|selection| selection.resolve(&self.seeds)).collect();
+        let resolve = |ProfileSeeds { profile, seeds }| (profile, seeds.unwrap_or_else(|| self.seeds.clone()));
+        let selections: Vec<_> = profiles.into_iter().map(resolve).collect();
         let names = names(&selections);
         let known: Vec<_> = selections.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
         let plan = Plan::new(selections, self.shrink);
@@ -222,12 +194,7 @@ impl Command {
 
         println!();
         for (at, progress) in plan.profiles.iter().enumerate() {
-            let name = match progress.profile {
-                Profile::Cluster if raft::SEEDS.contains(&progress.seeds.start) => "raft",
-                Profile::Cluster if progress.seeds.start >= replicated::FIRST_SEED => "replicated",
-                profile => profile.name(),
-            };
-            println!("{name:8} {:>8} seeds, {} violations", progress.done, progress.violations);
+            println!("{:10} {:>8} seeds, {} violations", progress.profile.name(), progress.done, progress.violations);
 
             // Coverage is tracked per profile, so print it only once if a profile has several seed ranges.
             if plan.profiles[..at].iter().any(|earlier| earlier.profile == progress.profile) {

@@ -34,10 +34,8 @@ pub(super) struct Coverage {
     pub(super) operations: u64,
     pub(super) unjudged: u64,
     pub(super) points: BTreeSet<String>,
-    #[serde(default)]
     pub(super) rules: RuleCounts,
     /// Each knob that was read, with the number of runs that crossed it.
-    #[serde(default)]
     pub(super) knobs: BTreeMap<String, u64>,
 }
 

@@ -6,6 +6,7 @@
 use super::plan::{Coverage, Job, Trial};
 use crate::Violation;
 use crate::case::Case;
+use crate::profile::{Profile, Run};
 use crate::runtime::knobs;
 use crate::shrink::shrink_for;
 use serde::{Deserialize, Serialize};
@@ -27,13 +28,12 @@ const STDERR_BYTES_MAX: u64 = 64 << 10;
 /// A request to a worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
-    profile: String,
+    profile: Profile,
     seed: u64,
     planted: BTreeSet<String>,
     /// If set, the case is shrunk for up to this long. Otherwise the seed is run once.
     shrink_ms: Option<u64>,
     /// The worker exits if the request takes longer than this.
-    #[serde(rename = "patience_ms")]
     timeout_ms: u64,
 }
 
@@ -41,11 +41,7 @@ pub(super) struct Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Response {
     Ran(Option<Violation>, Coverage),
-    #[serde(rename = "Small")]
-    Shrunk {
-        case: Box<Case>,
-        runs: u64,
-    },
+    Shrunk { case: Box<Case>, runs: u64 },
     Impossible(String),
 }
 
@@ -57,7 +53,7 @@ impl Request {
             Job::Shrink(_, trial) => (trial, Some(shrink)),
         };
         Request {
-            profile: profile.name().to_owned(),
+            profile,
             seed,
             planted: planted.clone(),
             shrink_ms: shrink.map(millis),
@@ -65,13 +61,12 @@ impl Request {
         }
     }
 
-    fn response(&self) -> Result<Response, String> {
-        let profile: crate::profile::Profile = self.profile.parse()?;
-        let case = profile.case(self.seed, &self.planted);
-        Ok(match self.shrink_ms {
+    fn response(&self) -> Response {
+        let case = self.profile.case(self.seed, &self.planted);
+        match self.shrink_ms {
             None => {
-                let ((run, rules), uses) = knobs::record(&[], || profile.run_counting(&case));
-                let crate::profile::Run { outcome, counts, .. } = run;
+                let ((run, rules), uses) = knobs::record(&[], || case.workload.run(&case.world));
+                let Run { outcome, counts, .. } = run;
                 let knobs = uses.into_iter().map(|(name, used)| (name.to_owned(), used.is_crossed.into())).collect();
                 Response::Ran(
                     outcome.violation,
@@ -88,7 +83,7 @@ impl Request {
                 Ok((case, runs)) => Response::Shrunk { case: Box::new(case), runs },
                 Err(message) => Response::Impossible(message),
             },
-        })
+        }
     }
 }
 
@@ -102,7 +97,7 @@ pub(super) fn serve() -> Result<(), String> {
         let line = line.map_err(|error| format!("the sweep is gone: {error}"))?;
         let request: Request = serde_json::from_str(&line).map_err(|error| format!("invalid request: {error}"))?;
         let _ = timeout_tx.send(Some(Duration::from_millis(request.timeout_ms)));
-        let response = request.response()?;
+        let response = request.response();
         let _ = timeout_tx.send(None);
         let response = serde_json::to_string(&response).map_err(|error| format!("cannot encode an answer: {error}"))?;
         writeln!(out, "{response}")
@@ -197,7 +192,6 @@ fn find_panic(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::Profile;
 
     /// Sends a request to a fake worker implemented by the shell script `script`.
     fn call(script: &str) -> Result<Response, Violation> {
@@ -211,7 +205,7 @@ mod tests {
 
     #[test]
     fn reports_why_a_worker_died() {
-        assert!(matches!(call("read line; echo '{\"Ran\":[null,[0,0,[]]]}'"), Ok(Response::Ran(None, _))));
+        assert!(matches!(call("read line; echo '{\"Ran\":[null,[0,0,[],{},{}]]}'"), Ok(Response::Ran(None, _))));
         assert_eq!(call("read line; exit 86").unwrap_err().kind, Violation::HANGS);
         let killed = call("read line; kill -9 $$").unwrap_err();
         assert_eq!((&*killed.kind, killed.message.contains("signal: 9")), (Violation::DIES, true), "{killed}");

@@ -34,13 +34,6 @@ mod reader;
 mod shared;
 pub(crate) mod workload;
 
-/// Keeps the module path used by earlier releases.
-#[doc(hidden)]
-pub use crate::check::aof_record as record;
-#[doc(hidden)]
-pub use crate::compat::aof::fuzzed_case;
-pub use crate::compat::aof::{case, run};
-
 use super::focus::{Focus, focus, is_mixed, one_of, world};
 use super::table::{Combination, Table, rows};
 use super::{Run, drive};
@@ -98,7 +91,7 @@ fn with_capped_stalls(mut world: WorldConfig, workload: &AofWorkload) -> WorldCo
 }
 
 /// Runs `workload` in `world`.
-pub(crate) fn run_workload(world: &WorldConfig, workload: &AofWorkload) -> Run {
+pub(crate) fn run(world: &WorldConfig, workload: &AofWorkload) -> Run {
     drive::run::<Subject>(world, workload)
 }
 

@@ -1,7 +1,7 @@
 //! The record log's grammar: every operation that a client can perform.
 //!
 //! To add an operation, add a variant to [`LogOp`], give it a weight, fit its operands in `generate.rs` and run it in
-//! `client.rs`. The public types are also part of the released case format, so they cannot change.
+//! `client.rs`.
 
 use crate::check::aof_record::RECORD_BYTES_MIN;
 use crate::profile::grammar::{Grammar, Simplify};
@@ -154,7 +154,7 @@ impl Grammar for Wait {
 
 /// A relative log position, resolved when the step runs.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogPosition {
+pub(crate) enum LogPosition {
     /// The oldest record.
     First,
     /// The record with ID `next_id - n`.
@@ -169,7 +169,7 @@ pub enum LogPosition {
 
 /// Where a cursor stops.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Bound {
+pub(crate) enum Bound {
     /// The visible end.
     None,
     /// After this many records.
@@ -182,7 +182,7 @@ pub enum Bound {
 
 /// How a client uses a ticket.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wait {
+pub(crate) enum Wait {
     /// Drops the ticket without waiting.
     Drop,
     /// Blocks until the append is durable.

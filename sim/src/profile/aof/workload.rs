@@ -1,11 +1,9 @@
 //! The log workload as plain data: options, followers (readers that tail the log) and a flat list of steps.
-//!
-//! The public types here are also part of the released case format, so they cannot change.
 
 use super::op::{LogOp, LogPosition};
 use crate::SimArchive;
 use crate::profile::grammar::Simplify;
-use crate::profile::steps::{self, Ending};
+use crate::profile::steps::{self, Ending, Work};
 use aidb::aof::{AofConfig, ArchiveConfig, FlushStrategy, Retention};
 use aidb_engine::log::KeyRing;
 use arbitrary::Arbitrary;
@@ -15,8 +13,10 @@ use std::time::Duration;
 
 pub(crate) type Step = steps::Step<LogOp, End>;
 
-#[derive(Clone)]
-pub(crate) struct AofWorkload {
+/// The workload of profile `aof`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AofWorkload {
     pub(crate) options: AofOptions,
     pub(crate) settings: Settings,
     /// Readers that tail the log whenever it is open.
@@ -40,6 +40,46 @@ impl Simplify for Settings {
     }
 }
 
+impl Work for AofWorkload {
+    type Step = Step;
+
+    fn steps_mut(&mut self) -> &mut Vec<Step> {
+        &mut self.steps
+    }
+
+    fn smaller(&self, at: usize) -> Vec<AofWorkload> {
+        let Step::Client { op, .. } = &self.steps[at] else { return Vec::new() };
+        op.simpler().into_iter().map(|simpler| self.with_op(at, |op| *op = simpler)).collect()
+    }
+
+    fn plainer(&self) -> Vec<AofWorkload> {
+        let option = |change: fn(&mut AofOptions)| self.with(|workload| change(&mut workload.options));
+        let mut candidates = vec![
+            self.with(|workload| workload.followers.clear()),
+            self.with(|workload| _ = workload.followers.pop()),
+            option(|options| options.key = 0),
+            option(|options| options.compression_level = None),
+            option(|options| options.archive = false),
+            option(|options| options.preallocate = false),
+            option(|options| options.spare_segments = 1),
+            option(|options| options.strategy = Strategy::Batched(1 << 20)),
+            option(|options| options.buffer_bytes = 1 << 20),
+            option(|options| options.pending_bytes_max = 64 << 20),
+            option(|options| options.unarchived_segments_max = 0),
+            option(|options| (options.retention_age_us, options.retention_bytes) = (None, None)),
+            option(|options| options.cache_bytes = 1 << 20),
+            option(|options| (options.open_segments_max, options.readers_max) = (64, 64)),
+            option(|options| options.background_us = 100_000),
+        ];
+        candidates.extend(self.settings.simpler().into_iter().map(|settings| AofWorkload { settings, ..self.clone() }));
+        candidates
+    }
+
+    fn subject(&self) -> String {
+        format!("segments of {} bytes", self.options.segment_bytes)
+    }
+}
+
 impl AofWorkload {
     /// Returns the log configuration for open number `opening`.
     pub(super) fn config(&self, opening: u64) -> AofConfig {
@@ -55,8 +95,7 @@ impl AofWorkload {
 
 /// The case-file representation of [`FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each variant mirrors the strategy of the same name")]
-pub enum Strategy {
+pub(crate) enum Strategy {
     Sync,
     Async,
     Batched(u64),
@@ -78,7 +117,7 @@ impl Strategy {
 
 /// What happens to the manifest between two processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ManifestOutcome {
+pub(crate) enum ManifestOutcome {
     /// The manifest is left intact.
     #[default]
     Kept,
@@ -92,13 +131,13 @@ pub enum ManifestOutcome {
 
 /// How a process ends if no fault kills it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
+pub(crate) struct End {
     /// Whether the log is closed cleanly or only dropped.
-    pub close: bool,
+    pub(crate) close: bool,
     /// Whether the machine loses power before the next start.
-    pub power_loss: bool,
+    pub(crate) power_loss: bool,
     /// What happens to the manifest before the restart.
-    pub manifest: ManifestOutcome,
+    pub(crate) manifest: ManifestOutcome,
 }
 
 impl Ending for End {
@@ -119,37 +158,36 @@ impl Default for End {
 
 /// A reader that tails the log from open to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follower {
+pub(crate) struct Follower {
     /// The start position.
-    pub from: LogPosition,
+    pub(crate) from: LogPosition,
     /// Whether to include records that are written but not yet durable.
-    pub written: bool,
+    pub(crate) written: bool,
     /// The delay after each record, in microseconds.
-    pub pause_us: u32,
+    pub(crate) pause_us: u32,
 }
 
 /// The case-file representation of the log options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each field mirrors the option of the same name")]
-pub struct AofOptions {
-    pub segment_bytes: u64,
-    pub strategy: Strategy,
-    pub buffer_bytes: usize,
-    pub pending_bytes_max: u64,
-    pub unarchived_segments_max: usize,
-    pub preallocate: bool,
-    pub spare_segments: usize,
-    pub open_segments_max: usize,
-    pub readers_max: usize,
-    pub retention_age_us: Option<u64>,
-    pub retention_bytes: Option<u64>,
-    pub compression_level: Option<i32>,
+pub(crate) struct AofOptions {
+    pub(crate) segment_bytes: u64,
+    pub(crate) strategy: Strategy,
+    pub(crate) buffer_bytes: usize,
+    pub(crate) pending_bytes_max: u64,
+    pub(crate) unarchived_segments_max: usize,
+    pub(crate) preallocate: bool,
+    pub(crate) spare_segments: usize,
+    pub(crate) open_segments_max: usize,
+    pub(crate) readers_max: usize,
+    pub(crate) retention_age_us: Option<u64>,
+    pub(crate) retention_bytes: Option<u64>,
+    pub(crate) compression_level: Option<i32>,
     /// The encryption key number, or 0 for none. Each open rotates to the next key.
-    pub key: u32,
-    pub archive: bool,
-    pub local_segments: usize,
-    pub cache_bytes: usize,
-    pub background_us: u64,
+    pub(crate) key: u32,
+    pub(crate) archive: bool,
+    pub(crate) local_segments: usize,
+    pub(crate) cache_bytes: usize,
+    pub(crate) background_us: u64,
 }
 
 /// The number of keys in a ring.
@@ -157,7 +195,7 @@ const KEY_RING_SIZE: u32 = 64;
 
 impl AofOptions {
     /// Returns the log configuration for open number `opening`.
-    pub fn config(&self, opening: u64) -> AofConfig {
+    pub(crate) fn config(&self, opening: u64) -> AofConfig {
         let mut config = AofConfig {
             segment_bytes: self.segment_bytes,
             flush_strategy: self.strategy.strategy(),
@@ -192,6 +230,6 @@ impl AofOptions {
 }
 
 /// Creates a retention policy with the given limits.
-pub fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
+pub(crate) fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
     Retention { age: age_us.map(Duration::from_micros), bytes }
 }

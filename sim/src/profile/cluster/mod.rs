@@ -1,16 +1,12 @@
-//! Profile `cluster`: tests the production replication code on nodes with separate disks, over a network that drops,
-//! duplicates, delays and blocks frames.
+//! Profiles `cluster` and `raft`: test the production replication code on nodes with separate disks, over a network
+//! that drops, duplicates, delays and blocks frames.
 //!
-//! The seeds run the workload in `raft`. Those from 900,000,000,000,000 reconfigure the groups, and `sweep` calls them
-//! `raft`. Seeds starting at [`FIRST_SEED`](super::replicated::FIRST_SEED) test a
-//! [replicated map](super::replicated) instead.
+//! Both run the workload in `raft`. The membership is fixed in `cluster`, and keeps changing in `raft`.
 //! Backups are server operations, so the [`node`](super::node) profile generates them.
 //!
-//! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
+//! **Limits:** no at-rest corruption is injected. Like the cluster itself, these profiles run only on Linux.
 
 pub(crate) mod raft;
-
-pub use crate::compat::cluster::{case, run};
 
 /// Planted bugs that are left to `aidb`'s own tests, because they require a failing device, a precisely timed crash
 /// during a snapshot or membership change, a delayed rejection, or a lost replica that votes again.
@@ -52,15 +48,16 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
     Vec::new()
 }
 
-/// Returns the planted bugs that this profile must detect.
-pub(crate) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+/// Returns the planted bugs that profile `cluster` must detect.
+pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
     let mut bugs = all_planted_bugs();
     bugs.retain(|(bug, _)| {
-        raft::PLANTED.contains(bug) || !(BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))
+        !(raft::PLANTED.contains(bug) || BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))
     });
-    #[cfg(target_os = "linux")]
-    bugs.extend(
-        aidb_consensus::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| super::replicated::PLANTED.contains(bug)),
-    );
     bugs
+}
+
+/// Returns the planted bugs that profile `raft` must detect.
+pub(super) fn reconfiguration_bugs() -> Vec<(&'static str, &'static str)> {
+    all_planted_bugs().into_iter().filter(|(bug, _)| raft::PLANTED.contains(bug)).collect()
 }

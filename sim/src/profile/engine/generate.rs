@@ -362,6 +362,7 @@ pub(super) fn write_during_maintenance(workload: &mut EngineWorkload, seed: u64)
 /// Keeps all data in the last log segment as consecutive synced commits, so that corruption hits there.
 pub(super) fn stay_in_log(workload: &mut EngineWorkload) {
     workload.options.memtable_bytes = 64 << 10;
+    workload.has_disk_limit = false;
     workload.options.wal_segment_bytes = 64 << 10;
     workload.settings.lacks_wal = false;
     let flushes = |call: &Call| {

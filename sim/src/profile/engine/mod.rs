@@ -10,7 +10,7 @@
 //! | `op.rs`, `span.rs` | the grammar |
 //! | `workload.rs`, `options.rs` | the rest of a workload, as plain data |
 //! | `generate.rs`, `pools.rs` | from a seed or a fuzzer's input to a workload |
-//! | `shrink.rs` | the simpler forms of an operation |
+//! | `shrink.rs` | the simpler forms of a workload |
 //! | `process.rs`, `opened.rs` | the process under test, and its keyspaces |
 //! | `space.rs`, `raw.rs`, `typed/`, `poller.rs` | the same calls on raw keys and typed maps, blocking or async |
 //! | `client.rs` | one client, which dispatches to the files below |
@@ -23,9 +23,9 @@
 //! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
 //! | `corrupt_blocks.rs` | a second database, which keeps working around corrupt table blocks |
 //! | `moved.rs` | the database for the trial that moves and deletes its directories |
-//! | `answers.rs` | the runs that [`meta`] compares |
+//! | `meta.rs`, `answers.rs` | the metamorphic test, and the runs that it compares |
 
-pub(crate) mod answers;
+mod answers;
 mod attempt;
 mod backups;
 mod client;
@@ -38,11 +38,12 @@ mod handles;
 mod idle;
 mod ingest_order;
 mod maintain;
+pub mod meta;
 mod mistakes;
 mod moved;
 pub(crate) mod op;
 mod opened;
-pub(crate) mod options;
+pub mod options;
 mod poller;
 mod pools;
 mod process;
@@ -51,7 +52,7 @@ mod read;
 mod recorder;
 mod repair;
 mod scratch;
-pub(crate) mod shrink;
+mod shrink;
 mod space;
 mod span;
 mod starvation;
@@ -59,15 +60,8 @@ mod typed;
 mod upgrades;
 mod walk;
 mod watcher;
-pub(crate) mod workload;
+pub mod workload;
 mod write;
-
-/// Keeps the module path used by earlier releases.
-#[doc(hidden)]
-pub use crate::check::value;
-#[doc(hidden)]
-pub use crate::compat::engine::fuzzed_case;
-pub use crate::compat::engine::{case, meta, run};
 
 pub(crate) use typed::MAP_PLANTED_BUGS;
 
@@ -258,7 +252,7 @@ pub(crate) fn decode(input: &[u8], planted: &BTreeSet<String>) -> (WorldConfig, 
 }
 
 /// Runs `workload` in `world`.
-pub(crate) fn run_workload(world: &WorldConfig, workload: &EngineWorkload) -> Run {
+pub(crate) fn run(world: &WorldConfig, workload: &EngineWorkload) -> Run {
     // In a case that was edited by hand, the model would take a write to an unknown key for a lost one.
     for change in workload.ops().flat_map(|op| op.call.changes()) {
         let is_valid = change.key().is_none_or(|key| key < workload.keys);

@@ -3,8 +3,6 @@
 //! To add an operation, add a variant to [`Call`], give it a weight, and run it in `client.rs`. If it has keys or sizes,
 //! `pools.rs` must fit them to the run. Case files store these types by their field names, so a new field needs a
 //! default.
-//!
-//! The public types are also part of the released case format, so they cannot change.
 
 use crate::check::history::Promise;
 use crate::check::value::KeyId;
@@ -67,7 +65,6 @@ pub(crate) enum Call {
         every: KeyId,
         bytes: u32,
         /// Whether raw keys go through an `IngestBatch`, in any order and into all keyspaces.
-        #[serde(default)]
         is_unsorted: bool,
     },
     /// Runs `acts`, and again after a conflict, up to `tries` more times.
@@ -452,7 +449,7 @@ impl Grammar for Act {
 
 /// The case-file representation of [`Durability`].
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Level {
+pub(crate) enum Level {
     /// [`Durability::Buffered`].
     Buffered,
     /// [`Durability::Os`].
@@ -472,7 +469,7 @@ impl Level {
     }
 
     /// Converts to the engine's [`Durability`].
-    pub fn durability(self) -> Durability {
+    pub(crate) fn durability(self) -> Durability {
         match self {
             Level::Buffered => Durability::Buffered,
             Level::Os => Durability::Os,
@@ -483,7 +480,7 @@ impl Level {
 
 /// How a range of keys is read.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Walk {
+pub(crate) enum Walk {
     /// Ascending.
     Forward,
     /// Descending.
@@ -507,7 +504,7 @@ impl Walk {
 
 /// A transaction's concurrency control mode.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Manner {
+pub(crate) enum Manner {
     /// Reads are validated at commit time.
     Optimistic,
     /// Keys are locked when they are written or read for update.
@@ -519,7 +516,7 @@ pub enum Manner {
 
 /// How a key is read.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lock {
+pub(crate) enum Lock {
     /// Without a lock.
     None,
     /// Shared, if the transaction is pessimistic: others cannot change the key.
@@ -530,7 +527,7 @@ pub enum Lock {
 
 /// How the client finishes a transaction.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Close {
+pub(crate) enum Close {
     /// Commits with the given durability.
     Commit(Level),
     /// Rolls back explicitly.
@@ -541,7 +538,7 @@ pub enum Close {
 
 /// How a client increments the counter.
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Way {
+pub(crate) enum Way {
     /// Calls `transact`.
     Transact {
         /// Whether the transaction locks the key.

@@ -1,4 +1,4 @@
-//! The engine options of a run, as plain data. They are part of the released case format, so they cannot change.
+//! The engine options of a run, as plain data.
 
 use crate::check::value::Filter;
 use aidb::lsm::merge::Append;
@@ -26,46 +26,31 @@ pub struct EngineOptions {
     pub wal_segment_bytes: u64,
     pub manifest_bytes_max: u64,
     pub background_threads: usize,
-    #[serde(default = "wal_bytes_max")]
     pub wal_bytes_max: u64,
     /// The memtable size for a second keyspace that mirrors every write, or 0 to disable it.
-    #[serde(default)]
     pub twin_memtable_bytes: usize,
     /// 0 for a skip list, 1 for wide nodes.
-    #[serde(default)]
     pub memtable: u8,
     /// Whether to install a compaction filter that removes some values.
-    #[serde(default)]
     pub filter: bool,
     /// 0 disables the cold directory. Otherwise, each open uses a different number of cold levels.
-    #[serde(default)]
     pub cold: u8,
-    #[serde(default)]
     pub background_bytes_per_second: u64,
     /// 0 for leveled compaction, 1 for tiered, 2 to switch at each open.
-    #[serde(default)]
     pub tiered: u8,
     /// 0 for no encryption, 1 for a single key, 2 for a new key per process, and 3 to also run some processes without a
     /// key.
-    #[serde(default)]
     pub encryption: u8,
     /// Minimum size of values stored in blob files, or 0 to disable them.
-    #[serde(default)]
     pub separated: usize,
     /// Whether to record and check engine events.
-    #[serde(default)]
     pub listener: bool,
     /// The memory budget, or 0 for none. Combined with lowered limits, a budget leads to partitioned tables.
-    #[serde(default)]
     pub memory_bytes: usize,
 }
 
 /// The cold storage directory.
 pub(super) const COLD_DIR: &str = "/cold";
-
-fn wal_bytes_max() -> u64 {
-    Options::default().wal_bytes_max
-}
 
 impl EngineOptions {
     /// Returns the options that process `incarnation` uses for open number `opening`.

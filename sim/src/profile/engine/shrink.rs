@@ -1,9 +1,41 @@
-//! The simpler forms of an operation, which the shrinker tries in its place.
+//! The simpler forms of a workload and its operations, which the shrinker tries in their place.
 
 use super::op::{Act, Api, Bounds, Call, Change, EngineOp, Lock, Scan, Span, Walk, WriteWay};
-use super::workload::Settings;
-use crate::check::value::VALUE_BYTES_MIN;
+use super::workload::{EngineWorkload, Settings, Step};
+use crate::check::value::{KeyShape, VALUE_BYTES_MIN};
 use crate::profile::grammar::Simplify;
+use crate::profile::steps::{Work, ops_mut};
+
+impl Work for EngineWorkload {
+    type Step = Step;
+
+    fn steps_mut(&mut self) -> &mut Vec<Step> {
+        &mut self.steps
+    }
+
+    fn smaller(&self, at: usize) -> Vec<EngineWorkload> {
+        let Step::Client { op, .. } = &self.steps[at] else { return Vec::new() };
+        op.simpler().into_iter().map(|simpler| self.with_op(at, |op| *op = simpler)).collect()
+    }
+
+    fn plainer(&self) -> Vec<EngineWorkload> {
+        let mut smallest = self.clone();
+        for op in ops_mut(&mut smallest.steps) {
+            smallest_values(op);
+        }
+
+        let mut candidates = vec![smallest, EngineWorkload { has_disk_limit: false, ..self.clone() }];
+        candidates
+            .extend(self.settings.simpler().into_iter().map(|settings| EngineWorkload { settings, ..self.clone() }));
+        candidates.extend(self.options.plainer().into_iter().map(|options| EngineWorkload { options, ..self.clone() }));
+        candidates.push(EngineWorkload { key_shape: KeyShape::Short, ..self.clone() });
+        candidates
+    }
+
+    fn subject(&self) -> String {
+        format!("{} keys", self.keys)
+    }
+}
 
 impl Simplify for EngineOp {
     fn simpler(&self) -> Vec<EngineOp> {
@@ -52,7 +84,7 @@ impl Simplify for Settings {
     }
 }
 
-pub(crate) fn smallest_values(op: &mut EngineOp) {
+fn smallest_values(op: &mut EngineOp) {
     if let Call::Ingest { bytes, .. } = &mut op.call {
         *bytes = VALUE_BYTES_MIN;
     }

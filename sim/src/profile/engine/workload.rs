@@ -12,16 +12,19 @@ use std::sync::Arc;
 
 pub(crate) type Step = steps::Step<EngineOp, End>;
 
-#[derive(Clone)]
-pub(crate) struct EngineWorkload {
-    pub(crate) options: EngineOptions,
+/// The workload of the profiles `engine` and `txn`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EngineWorkload {
+    /// The engine's options.
+    pub options: EngineOptions,
     pub(crate) settings: Settings,
     pub(crate) key_shape: KeyShape,
     /// The number of keys.
     pub(crate) keys: KeyId,
     pub(crate) steps: Vec<Step>,
     /// Whether most opens set a disk limit, under which the engine compacts in slices.
-    pub(crate) has_disk_limit: bool,
+    pub has_disk_limit: bool,
     /// Whether only transfers may write the [accounts](is_account), so that their total stays zero.
     pub(crate) has_accounts: bool,
 }
@@ -92,7 +95,7 @@ pub(super) enum Layout {
 }
 
 /// Returns whether `key` is an account, whose balance counts towards the constant total. Other keys are called plain.
-pub fn is_account(key: KeyId) -> bool {
+pub(crate) fn is_account(key: KeyId) -> bool {
     !key.is_multiple_of(3)
 }
 
@@ -151,7 +154,7 @@ impl EngineWorkload {
         self.settings.is_dense || self.ops().any(|op| op.api != Api::Blocking)
     }
 
-    pub(crate) fn counts(&self) -> bool {
+    pub(super) fn counts(&self) -> bool {
         self.ops().any(|op| matches!(op.call, Call::Count(_)))
     }
 

@@ -1,7 +1,7 @@
 //! The server workload as plain, shrinkable data.
 
 use crate::check::linear::Call;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::steps::{self, Work};
 use crate::{Fault, Harm};
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,6 @@ pub enum Stop {
 
 /// A client or operator action. Client actions are listed first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Action {
     /// Sends commands on the key with the given number.
     Calls(u8, Vec<Call>, Form),
@@ -199,7 +198,6 @@ pub enum Action {
 
 /// An operator procedure from the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Procedure {
     /// Restarts all nodes gracefully.
     Restart,
@@ -246,7 +244,6 @@ impl Action {
 
 /// What is delaying a client's write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// A slow transaction holds its keys.
     Locks,
@@ -297,7 +294,6 @@ pub struct Strike {
 
 /// The fault that a [`Strike`] injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Blow {
     /// SIGKILL.
     Kill,
@@ -333,7 +329,6 @@ pub enum DiskFault {
 
 /// A fault scenario that is transient or affects several nodes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Trouble {
     /// Table reads fail on all nodes for a few seconds. If the flag is set, the nodes restart meanwhile.
     ReadErrors(bool),
@@ -375,7 +370,6 @@ pub enum Trouble {
 
 /// What separates a node's clients from their sessions on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Interruption {
     /// The leader shuts down gracefully.
     Transfer,
@@ -393,7 +387,6 @@ pub enum Interruption {
 
 /// How values become garbage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Removal {
     /// `DEL`.
     Delete,
@@ -469,30 +462,17 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Returns a workload without flags, faults and steps.
-    pub(crate) fn plain(topology: Topology) -> Workload {
-        Workload {
-            topology,
-            has_names: false,
-            old_nodes: Vec::new(),
-            flags: Vec::new(),
-            segment_bytes_max: None,
-            is_hasty: false,
-            patience_ms: 0,
-            away_ms_max: 0,
-            last_blow: None,
-            strikes: Vec::new(),
-            steps: Vec::new(),
-        }
-    }
-
     pub(super) fn has_flag(&self, text: &str) -> bool {
         self.flags.iter().any(|flag| flag.text == text)
     }
 }
 
 impl Work for Workload {
-    steps::accessors!(Op, End);
+    type Step = Step;
+
+    fn steps_mut(&mut self) -> &mut Vec<Step> {
+        &mut self.steps
+    }
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
         let shorten = |op: &mut Op| match &mut op.action {

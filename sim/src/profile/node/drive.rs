@@ -9,7 +9,7 @@ use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
-use crate::profile::steps::{StepId, segments};
+use crate::profile::steps::{StepId, split};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, RuleCounts, add_exemption};
 use crate::{SimEnv, WorldConfig, roll};
 use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
@@ -116,7 +116,7 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
     let mut subscribers = operator.subscribe_everywhere();
     operator.cache_everywhere();
 
-    let segments = segments(workload);
+    let segments = split(&workload.steps);
     for (index, segment) in segments.iter().enumerate() {
         run_clients(env, shared, &pacer, &segment.clients);
 

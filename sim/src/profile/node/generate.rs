@@ -23,7 +23,7 @@ use crate::base::chooser::Salted;
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
 use crate::profile::Profile;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::table::{Combination, Table, rows};
 use crate::{Fault, FaultConfig, Rate, Schedule, WorldConfig, roll};
 use std::collections::BTreeSet;

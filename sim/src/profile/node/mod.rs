@@ -102,16 +102,14 @@ mod staging;
 mod standby;
 mod supervisor;
 
-pub use crate::compat::node::{case, run};
-#[doc(hidden)]
 pub use crate::runtime::server_program::Program;
 
+pub(super) use drive::run;
 #[cfg(feature = "cli")]
 pub(crate) use generate::TABLE;
 
-use super::{Profile, Run, cluster};
+use super::{Profile, cluster};
 use crate::WorldConfig;
-use crate::runtime::exemptions::RuleCounts;
 use std::collections::BTreeSet;
 
 /// Generates the world and the workload of `seed`.
@@ -119,11 +117,6 @@ pub(crate) fn generate(profile: Profile, seed: u64, planted: &BTreeSet<String>) 
     let (world, mut workload) = generate::case(profile, seed, planted);
     name_index::stage(&mut workload, seed);
     (world, workload)
-}
-
-/// Runs `workload` in `world`, and also returns how often each rule was applied.
-pub(crate) fn run_workload(world: &WorldConfig, workload: &case::Workload) -> (Run, RuleCounts) {
-    drive::run(world, workload)
 }
 
 /// Planted Raft bugs that are visible in client replies.

@@ -5,8 +5,7 @@
 //! return. A third of the runs mix in typed maps and a mirror. Steps also restart nodes, cut them off, fill or lose a disk, stop the whole cluster, and add or remove a
 //! node. In a *dense* run, each step is followed by a check of everything that its node can show.
 //!
-//! These cases are the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which `sweep` calls
-//! `replicated`. The fuzz target `replicated_ops` runs the same steps.
+//! The fuzz target `replicated_ops` runs the same steps.
 //!
 //! | file | holds |
 //! |---|---|
@@ -47,13 +46,8 @@ mod writes;
 pub(crate) use drive::run;
 pub(crate) use generate::{from_bytes, generate};
 
-#[doc(hidden)]
-pub use crate::compat::cluster::replicated::fuzzed_case;
-pub use crate::compat::cluster::replicated::{Action, FIRST_SEED, case};
-
-/// The planted bugs that this profile detects. If any is enabled, every seed of profile `cluster` runs a replicated
-/// map.
-pub const PLANTED: &[&str] = &[
+/// The planted bugs that this profile detects.
+const PLANTED: &[&str] = &[
     "replicated_watch_repeats_entry",
     "replicated_watch_skips_gap",
     "replicated_dispatch_misses_range",
@@ -85,3 +79,12 @@ pub const PLANTED: &[&str] = &[
     "replicated_session_not_recorded",
     "replicated_writes_under_later_lead",
 ];
+
+/// Returns the planted bugs that this profile must detect.
+pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+    #[cfg(target_os = "linux")]
+    let all = aidb_consensus::replicated::PLANTED_BUGS;
+    #[cfg(not(target_os = "linux"))]
+    let all: &[(&str, &str)] = &[];
+    all.iter().copied().filter(|(bug, _)| PLANTED.contains(bug)).collect()
+}

@@ -6,12 +6,15 @@
 #![allow(clippy::disallowed_macros, reason = "`derive(Arbitrary)` uses a thread-local")]
 
 use crate::profile::grammar::Grammar;
-use crate::profile::steps::StepId;
+use crate::profile::steps::{ClientStep, StepId, Work};
 use arbitrary::{Arbitrary, Unstructured};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
-#[derive(Clone)]
-pub(crate) struct MapWorkload {
+/// The workload of profile `replicated`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MapWorkload {
     /// A fourth node stays down until it joins.
     pub(crate) nodes: u8,
     pub(crate) memtable_bytes: usize,
@@ -25,8 +28,33 @@ pub(crate) struct MapWorkload {
     pub(crate) steps: Vec<MapStep>,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+impl Work for MapWorkload {
+    type Step = MapStep;
+
+    fn steps_mut(&mut self) -> &mut Vec<MapStep> {
+        &mut self.steps
+    }
+
+    fn smaller(&self, at: usize) -> Vec<MapWorkload> {
+        vec![self.with(|workload| workload.steps[at].pause_ms = 0)]
+    }
+
+    fn plainer(&self) -> Vec<MapWorkload> {
+        vec![
+            self.with(|workload| workload.nodes = 3),
+            self.with(|workload| workload.ballast_bytes = 0),
+            self.with(|workload| workload.memtable_bytes = 1 << 20),
+            self.with(|workload| workload.settings = MapSettings::default()),
+        ]
+    }
+
+    fn subject(&self) -> String {
+        format!("{} nodes of a replicated map", self.nodes)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(crate) struct MapSettings {
     /// How long the map retains sessions and `call_once` keys, if less than a day.
     pub(crate) retention_ms: Option<u64>,
@@ -41,13 +69,13 @@ pub(crate) struct MapSettings {
     pub(crate) broken_disk: Option<BrokenDisk>,
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum BrokenDisk {
     Hung(NodeNumber),
     Full(NodeNumber),
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MapStep {
     pub(crate) id: StepId,
     /// Clients are assigned to the nodes round-robin.
@@ -57,7 +85,23 @@ pub(crate) struct MapStep {
     pub(crate) op: MapOp,
 }
 
-#[derive(Arbitrary, Clone, Debug, Serialize, Deserialize)]
+impl ClientStep for MapStep {
+    fn client(&self) -> Option<u8> {
+        Some(self.client)
+    }
+
+    fn set_client(&mut self, to: u8) {
+        self.client = to;
+    }
+}
+
+impl fmt::Display for MapStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "step {}, client {}, after {} ms: {:?}", self.id, self.client, self.pause_ms, self.op)
+    }
+}
+
+#[derive(Arbitrary, Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum MapOp {
     Put {
         key: Key,
@@ -202,7 +246,7 @@ pub(crate) enum MapOp {
 }
 
 /// An operation on the first of two typed maps, or on both.
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum TypedOp {
     Put {
         key: RowKey,
@@ -268,7 +312,7 @@ impl Grammar for MapOp {
 }
 
 /// One to six operands.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Several<T>(pub(crate) Vec<T>);
 
 impl<'a, T: Arbitrary<'a>> Arbitrary<'a> for Several<T> {
@@ -340,21 +384,21 @@ pool!(
 );
 
 /// How a call is made.
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Api {
     Blocking,
     Async,
     Deadline(Timeout),
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Expiry {
     Never,
     Ttl(Ttl),
     Lease(Slot),
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Edit {
     Put(Key),
     PutWithTtl(Key, Ttl),
@@ -367,7 +411,7 @@ pub(crate) enum Edit {
 }
 
 /// The condition of a transaction.
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Test {
     Exists,
     Absent,
@@ -378,7 +422,7 @@ pub(crate) enum Test {
     Held(Slot),
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum CommandEnding {
     Succeeds,
     /// Succeeds, and is called again after the delay.
@@ -388,14 +432,14 @@ pub(crate) enum CommandEnding {
 }
 
 /// A put, or a command that reads the key and then puts it.
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct QueuedCall {
     pub(crate) is_command: bool,
     pub(crate) ttl: Option<Ttl>,
     pub(crate) fate: Fate,
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Fate {
     Awaited,
     Deadline(Timeout),
@@ -403,7 +447,7 @@ pub(crate) enum Fate {
     Dropped,
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadMethod {
     Get,
     Versioned,
@@ -421,7 +465,7 @@ pub(crate) enum WatchStart {
     Beginning,
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LockMethod {
     /// The only method for the lasting lock, which a wait that times out may block for an hour.
     Try(Api),
@@ -429,7 +473,7 @@ pub(crate) enum LockMethod {
     Campaign(Delay),
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReleaseMethod {
     Close,
     CloseAsync,
@@ -437,7 +481,7 @@ pub(crate) enum ReleaseMethod {
     Revoke(Api),
 }
 
-#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ExitKind {
     /// Closes the node while its handles are alive and its waiters wait.
     Close,

@@ -5,8 +5,6 @@
 //! standalone batches. Three independent black-box checkers verify serializability: the bank total, replay in commit
 //! order, and dependency cycles. A fourth verifies locking in pessimistic transactions.
 
-pub use crate::compat::txn::{case, counter, run};
-
 use super::engine::generate_transfers;
 use super::engine::workload::EngineWorkload;
 use super::focus::{focus, is_mixed, world};

@@ -106,7 +106,7 @@ fn hash_path(path: &Path) -> u64 {
 }
 
 /// Hashes a write for the trace. A short service test writes mostly preallocated zeros, which are cheaper to recognize
-/// than to hash. Other runs keep the hashes that their saved cases record.
+/// than to hash.
 fn hash_write(world: &World, bytes: &[u8], offset: u64) -> u64 {
     match bytes {
         [0, rest @ ..] if world.core.borrow().faults.is_service && bytes.starts_with(rest) => {

@@ -19,7 +19,7 @@ use std::panic::Location;
 use std::rc::Rc;
 
 thread_local! {
-    /// The surveys for the next world on this thread. They cannot travel in `WorldConfig`, whose fields are fixed.
+    /// The surveys for the next world on this thread. `WorldConfig` cannot hold them, because it is plain data.
     static REQUESTED: Cell<Surveys> = Cell::default();
 }
 

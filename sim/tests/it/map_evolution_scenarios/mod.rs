@@ -7,7 +7,6 @@ use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::repair_in;
 use aidb::{ErrorKind, Index, IndexedMap, MapDef, Options, Plain, RepairOptions, Result, TransactionOptions, backup};
 use aidb_sim::case::Case;
-use aidb_sim::profile::Profile;
 use aidb_sim::story::{files, flip, healed, told};
 use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Outcome, SimEnv};
@@ -25,7 +24,7 @@ fn releases(seed: u64) -> Case {
 fn run_with(case: &Case, events: Vec<FaultEvent>) -> Outcome {
     let mut case = case.clone();
     case.world.plan = FaultPlan::Explicit(events);
-    Profile::Engine.run(&case).outcome
+    case.run().outcome
 }
 
 #[test]

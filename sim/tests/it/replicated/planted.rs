@@ -9,7 +9,7 @@ use aidb::Result;
 use aidb_consensus::replicated::PLANTED_BUGS;
 use aidb_sim::Test;
 use aidb_sim::case::Case;
-use aidb_sim::profile::{Profile, replicated};
+use aidb_sim::profile::Profile;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
@@ -89,7 +89,7 @@ fn every_planted_bug_has_a_search() {
 fn in_profile(bug: &str, first_seed: u64, kind: &str) {
     let planted = [bug.to_owned()].into();
     let finds_bug = |seed: &u64| {
-        let violation = Profile::Cluster.run(&replicated::case(*seed, &planted)).outcome.violation;
+        let violation = Profile::Replicated.case(*seed, &planted).run().outcome.violation;
         violation.is_some_and(|violation| violation.kind == kind)
     };
     let seed = (first_seed..first_seed + SEEDS_MAX).find(finds_bug);

@@ -1,8 +1,7 @@
 //! [`InputTest`]: a test whose workload is generated, and shrinks together with its faults.
 //!
 //! An input is kept as the bytes from which `Arbitrary` builds it, so that it needs no other trait to be saved, shrunk
-//! or fuzzed. [`bytes`] generates them and finds their structure, and [`shrink`] makes them smaller. They travel among
-//! the planted bugs of a [`WorldConfig`], because that struct cannot gain a field.
+//! or fuzzed. [`bytes`] generates them and finds their structure, and [`shrink`] makes them smaller.
 
 mod bytes;
 pub(super) mod shrink;
@@ -15,9 +14,6 @@ use arbitrary::Arbitrary;
 use std::fmt::{Debug, Display};
 use std::marker::PhantomData;
 use std::rc::Rc;
-
-/// Precedes the input's bytes, in hexadecimal.
-const PREFIX: &str = "aidb-sim: input ";
 
 /// A crash test with a generated input of type `I`, created by [`Test::input`] or [`NodesTest::input`].
 #[must_use = "a test does nothing until it is run"]
@@ -150,19 +146,6 @@ impl<I: for<'a> Arbitrary<'a> + 'static> InputTest<I, NodesTest> {
 }
 
 fn decode<I: for<'a> Arbitrary<'a>>(input_type: InputType, world: &WorldConfig) -> I {
-    let buffer = input_type.pad(&bytes_of(world).expect("every run of this test has an input"));
+    let buffer = input_type.pad(world.input.as_deref().expect("every run of this test has an input"));
     I::arbitrary(&mut arbitrary::Unstructured::new(&buffer)).expect("only valid inputs are run")
-}
-
-/// Returns the bytes of a run's input, if it has one.
-pub(super) fn bytes_of(world: &WorldConfig) -> Option<Vec<u8>> {
-    let digits = world.planted.iter().find_map(|entry| entry.strip_prefix(PREFIX))?;
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
-}
-
-/// Sets or replaces a run's input.
-pub(super) fn store(world: &mut WorldConfig, bytes: &[u8]) {
-    world.planted.retain(|entry| !entry.starts_with(PREFIX));
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    world.planted.insert(format!("{PREFIX}{digits}"));
 }

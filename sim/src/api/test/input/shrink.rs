@@ -5,7 +5,7 @@
 //! has become shorter. Messages are not counted that way, so the last pass also tries small distances one by one.
 
 use super::super::failure::TestTrial;
-use super::{InputType, bytes_of, store};
+use super::InputType;
 use crate::enumeration::with_only;
 use crate::shrinker::{Shrinker, events, parts};
 use crate::{At, Fault, FaultEvent, FaultPlan, LossMode, Schedule};
@@ -43,13 +43,13 @@ impl Distance {
 }
 
 fn best_bytes(shrinker: &TestShrinker<'_>) -> Vec<u8> {
-    bytes_of(&shrinker.best.world).expect("every run of this test has an input")
+    shrinker.best.world.input.clone().expect("every run of this test has an input")
 }
 
 /// Returns the best trial with another input, or `None` if the type rejects it.
 fn with_input<'a>(shrinker: &TestShrinker<'a>, input: InputType, bytes: &[u8]) -> Option<TestTrial<'a>> {
     let mut candidate = shrinker.best.clone();
-    store(&mut candidate.world, &input.trim(bytes)?);
+    candidate.world.input = Some(input.trim(bytes)?);
     Some(candidate)
 }
 
@@ -60,7 +60,8 @@ fn without<'a>(shrinker: &TestShrinker<'a>, input: InputType, ranges: &[Range<us
     for range in ranges.iter().rev() {
         bytes.drain(range.clone());
     }
-    with_input(shrinker, input, &bytes).filter(|trial| bytes_of(&trial.world).is_some_and(|bytes| bytes.len() < length))
+    with_input(shrinker, input, &bytes)
+        .filter(|trial| trial.world.input.as_ref().is_some_and(|bytes| bytes.len() < length))
 }
 
 /// Returns the elements of the outermost lists, or else the single bytes.

@@ -63,7 +63,7 @@ pub(crate) mod workload;
 pub(crate) use drive::run;
 pub(crate) use generate::generate;
 
-/// The planted bugs that need membership changes or a tiny log. If any is enabled, every seed reconfigures.
+/// The planted bugs that profile `raft` must detect, because they need membership changes or a tiny log.
 pub(crate) const PLANTED: &[&str] = &[
     "raft_change_before_known",
     "raft_chunk_resent_early",

@@ -2,10 +2,11 @@
 
 use crate::check::linear::Call;
 use crate::profile::engine::workload::End;
-use crate::profile::steps::Step;
+use crate::profile::steps::{Step, Work};
+use serde::{Deserialize, Serialize};
 
 /// The sizes of a cluster and of its nodes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClusterShape {
     pub(crate) nodes: u8,
     pub(crate) groups: u8,
@@ -19,15 +20,55 @@ pub(crate) struct ClusterShape {
     pub(crate) downtime_ms_max: u32,
 }
 
-pub(crate) struct RaftWorkload {
+/// The workload of the profiles `cluster` and `raft`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RaftWorkload {
     pub(crate) shape: ClusterShape,
     pub(crate) membership: Membership,
     /// The client determines a step's group, and the step ID seeds the choices that the action does not name.
     pub(crate) steps: Vec<Step<RaftOp, End>>,
 }
 
+impl Work for RaftWorkload {
+    type Step = Step<RaftOp, End>;
+
+    fn steps_mut(&mut self) -> &mut Vec<Step<RaftOp, End>> {
+        &mut self.steps
+    }
+
+    fn smaller(&self, at: usize) -> Vec<RaftWorkload> {
+        let shorten = |op: &mut RaftOp| {
+            if let RaftAction::Batch { calls, .. } = &mut op.action {
+                calls.truncate(1);
+            }
+        };
+        vec![self.with_op(at, shorten), self.with_op(at, |op| op.pause_ms = 0), self.with_op(at, |op| op.pause_ms /= 2)]
+    }
+
+    fn plainer(&self) -> Vec<RaftWorkload> {
+        vec![
+            self.with(|workload| workload.shape.nodes = 3),
+            self.with(|workload| workload.shape.groups = 1),
+            self.with(|workload| workload.shape.ballast_bytes = 0),
+            self.with(|workload| workload.shape.memtable_bytes = 1 << 20),
+            self.with(|workload| workload.shape.downtime_ms_max = 0),
+            self.with(|workload| match &mut workload.membership {
+                Membership::Fixed { new_disk_percent, .. } => *new_disk_percent = 0,
+                Membership::Changing { has_spare_node } => *has_spare_node = false,
+            }),
+        ]
+    }
+
+    fn subject(&self) -> String {
+        let members =
+            if matches!(self.membership, Membership::Changing { .. }) { " with changing members" } else { "" };
+        format!("{} nodes, {} groups{members}", self.shape.nodes, self.shape.groups)
+    }
+}
+
 /// Whether steps may reconfigure the groups, and the settings that depend on it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Membership {
     /// Every node is a voter throughout.
     Fixed {
@@ -44,13 +85,13 @@ pub(crate) enum Membership {
 }
 
 /// A delay followed by an action.
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RaftOp {
     pub(crate) pause_ms: u32,
     pub(crate) action: RaftAction,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RaftAction {
     /// Sends commands on one key to the leader, and waits for the replies. Keys belong to the groups round-robin.
     Batch {

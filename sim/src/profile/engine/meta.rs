@@ -16,24 +16,24 @@
 //!
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
-use super::case::{EngineOptions, Workload};
-use super::encoding::{decode, encode};
+use super::answers::{Answers, generate_log, random_options, run_log};
+use super::options::EngineOptions;
+use super::workload::EngineWorkload;
 use crate::base::chooser::Salted;
-use crate::profile::engine::answers::{Answers, generate_log, random_options, run_log};
 use crate::profile::steps::{Step, Work};
 use crate::shrinker::parts;
 use std::collections::BTreeSet;
 use std::fmt;
 
 /// An operation log whose results differ between two sets of options.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
     /// The seed that generated the log, the options and the world.
     pub seed: u64,
     /// The planted bugs.
     pub planted: BTreeSet<String>,
     /// The operation log, with the baseline options.
-    pub log: Workload,
+    pub log: EngineWorkload,
     /// The options that produce different results.
     pub options: EngineOptions,
     /// The first differing result, as `(baseline, other)`. A string is empty if that run produced fewer results.
@@ -43,19 +43,15 @@ pub struct Difference {
 /// Runs the log for `seed` with the baseline options and with `sets` random option sets, and returns the first
 /// difference.
 pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Difference> {
-    let log = encode(generate_log(seed));
-    let baseline = answers(seed, planted, &log);
+    let log = generate_log(seed);
+    let baseline = run_log(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
     (0..sets).find_map(|_| {
         let options = random_options(&mut random, &log.options);
-        let other = answers(seed, planted, &log.with(|variant| variant.options = options.clone()));
+        let other = run_log(seed, planted, &log.with(|variant| variant.options = options.clone()));
         let answers = first_difference(&baseline, &other)?;
         Some(Difference { seed, planted: planted.clone(), log: log.clone(), options, answers })
     })
-}
-
-fn answers(seed: u64, planted: &BTreeSet<String>, log: &Workload) -> Answers {
-    run_log(seed, planted, &decode(log))
 }
 
 fn first_difference(baseline: &Answers, other: &Answers) -> Option<(String, String)> {
@@ -73,8 +69,8 @@ fn first_difference(baseline: &Answers, other: &Answers) -> Option<(String, Stri
 impl Difference {
     /// Reruns the log under both option sets, and returns the updated difference if there still is one.
     fn rerun(&self) -> Option<Difference> {
-        let baseline = answers(self.seed, &self.planted, &self.log);
-        let other = answers(self.seed, &self.planted, &self.log.with(|variant| variant.options = self.options.clone()));
+        let baseline = run_log(self.seed, &self.planted, &self.log);
+        let other = run_log(self.seed, &self.planted, &self.log.with(|variant| variant.options = self.options.clone()));
         first_difference(&baseline, &other).map(|answers| Difference { answers, ..self.clone() })
     }
 
@@ -99,6 +95,11 @@ impl Difference {
                 return reducer.best;
             }
         }
+    }
+
+    /// Returns the length of the operation log.
+    pub fn steps(&self) -> usize {
+        self.log.steps.len()
     }
 
     /// Returns the names of the options that differ from the baseline.
@@ -127,7 +128,7 @@ impl Reducer {
     }
 
     /// Tries each of the log's `variants`, keeping those that preserve the difference.
-    fn try_variants(&mut self, variants: impl Fn(&Workload) -> Vec<Workload>) {
+    fn try_variants(&mut self, variants: impl Fn(&EngineWorkload) -> Vec<EngineWorkload>) {
         let mut at = 0;
         while let Some(log) = variants(&self.best.log).into_iter().nth(at) {
             if !self.change(|candidate| candidate.log = log) {
@@ -159,7 +160,7 @@ fn fields(options: &EngineOptions) -> serde_json::Map<String, serde_json::Value>
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}, {} {:?} keys:", self.seed, self.log.keys, self.log.key_shape)?;
-        for step in &decode(&self.log).steps {
+        for step in &self.log.steps {
             match step {
                 Step::Client { id, op, .. } => writeln!(f, "  step {id}: {op:?}")?,
                 Step::Reopen(_) => writeln!(f, "  reopens")?,

@@ -1,15 +1,15 @@
-//! [`Profile`]: the released names of the workloads, and the calls that dispatch on them.
+//! [`Profile`]: the names of the workloads, and the calls that dispatch on them.
 
-use crate::case::Case;
-use crate::profile::{Run, aof, cluster, engine, node, txn};
-use crate::runtime::exemptions::RuleCounts;
-use crate::runtime::knobs;
+use super::{Workload, aof, cluster, engine, node, replicated, txn};
+use crate::WorldConfig;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 /// The part of AiDb to simulate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Profile {
     /// The LSM engine and its WAL, under crashes, disk faults and concurrent clients.
     #[default]
@@ -18,11 +18,14 @@ pub enum Profile {
     Aof,
     /// Concurrent transactions on the engine.
     Txn,
+    /// Raft replication with fixed membership, under crashes, disk faults and network faults.
+    Cluster,
+    /// Raft replication under constant membership changes, with tiny logs.
+    Raft,
+    /// A replicated map, against a model.
+    Replicated,
     /// The single-server subset of [`Node`](Profile::Node).
     Redis,
-    /// Raft replication under crashes, disk faults and network faults. Also runs the
-    /// [`replicated`](crate::profile::replicated) cases.
-    Cluster,
     /// The master-replica subset of [`Node`](Profile::Node).
     Replica,
     /// The whole server with clients and operators: alone, with replicas, or as a cluster.
@@ -35,8 +38,10 @@ impl Profile {
         Profile::Engine,
         Profile::Aof,
         Profile::Txn,
-        Profile::Redis,
         Profile::Cluster,
+        Profile::Raft,
+        Profile::Replicated,
+        Profile::Redis,
         Profile::Replica,
         Profile::Node,
     ];
@@ -47,8 +52,10 @@ impl Profile {
             Profile::Engine => "engine",
             Profile::Aof => "aof",
             Profile::Txn => "txn",
-            Profile::Redis => "redis",
             Profile::Cluster => "cluster",
+            Profile::Raft => "raft",
+            Profile::Replicated => "replicated",
+            Profile::Redis => "redis",
             Profile::Replica => "replica",
             Profile::Node => "node",
         }
@@ -77,33 +84,28 @@ impl Profile {
         }
     }
 
-    /// Builds the case for `seed`, with the `planted` bugs enabled.
-    pub fn case(self, seed: u64, planted: &BTreeSet<String>) -> Case {
+    /// Generates the world and the workload of `seed`.
+    pub(crate) fn generate(self, seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
         match self {
-            Profile::Engine => engine::case(seed, planted),
-            Profile::Aof => aof::case(seed, planted),
-            Profile::Txn => txn::case(seed, planted),
-            Profile::Cluster => cluster::case(seed, planted),
-            Profile::Redis | Profile::Replica | Profile::Node => super::node::case_of(self, seed, planted),
+            Profile::Engine => erase(engine::generate(seed, planted)),
+            Profile::Aof => erase(aof::generate(seed, planted)),
+            Profile::Txn => erase(txn::generate(seed, planted)),
+            Profile::Cluster | Profile::Raft => erase(cluster::raft::generate(seed, planted, self == Profile::Raft)),
+            Profile::Replicated => erase(replicated::generate(seed, planted)),
+            Profile::Redis | Profile::Replica | Profile::Node => erase(node::generate(self, seed, planted)),
         }
     }
 
-    /// Runs a case.
-    pub fn run(self, case: &Case) -> Run {
-        match self {
-            Profile::Engine => knobs::vary(|| engine::run(case)),
-            Profile::Aof => knobs::vary(|| aof::run(case)),
-            Profile::Txn => knobs::vary(|| txn::run(case)),
-            Profile::Cluster => cluster::run(case),
-            Profile::Redis | Profile::Replica | Profile::Node => super::node::run(case),
-        }
-    }
-
-    /// Like [`run`](Self::run), but also returns how often each rule with exemptions was applied. Only server profiles
-    /// have such rules.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command reports these counts"))]
-    pub(crate) fn run_counting(self, case: &Case) -> (Run, RuleCounts) {
-        if self.runs_server() { super::node::run_counting(case) } else { (self.run(case), RuleCounts::new()) }
+    /// Decodes a fuzzer's input. That of profile `engine` may describe a workload of `txn`, so this returns the profile too.
+    pub(crate) fn decode(self, input: &[u8], planted: &BTreeSet<String>) -> (Profile, WorldConfig, Workload) {
+        let (world, workload) = match self {
+            Profile::Engine => erase(engine::decode(input, planted)),
+            Profile::Aof => erase(aof::decode(input, planted)),
+            Profile::Replicated => erase(replicated::from_bytes(input, planted)),
+            _ => panic!("profile {self} has no fuzz target"),
+        };
+        let has_accounts = matches!(&workload, Workload::Engine(workload) if workload.has_accounts);
+        (if has_accounts { Profile::Txn } else { self }, world, workload)
     }
 
     /// Returns the available planted bugs as `(name, description)` pairs.
@@ -119,6 +121,8 @@ impl Profile {
             Profile::Aof => [log_bugs(), aidb_engine::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
             Profile::Txn => aidb_engine::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Cluster => cluster::planted_bugs(),
+            Profile::Raft => cluster::reconfiguration_bugs(),
+            Profile::Replicated => replicated::planted_bugs(),
             Profile::Redis | Profile::Replica | Profile::Node => node::planted_bugs(self),
         }
     }
@@ -131,7 +135,7 @@ impl Profile {
             Profile::Txn => Some(txn::TABLE),
             Profile::Aof => Some(aof::TABLE),
             Profile::Node => Some(node::TABLE),
-            Profile::Redis | Profile::Cluster | Profile::Replica => None,
+            Profile::Cluster | Profile::Raft | Profile::Replicated | Profile::Redis | Profile::Replica => None,
         }
     }
 
@@ -143,11 +147,16 @@ impl Profile {
             }
             Profile::Aof => [aidb_engine::aof::MARKS, aidb_engine::aof::STORE_MARKS].concat(),
             Profile::Txn => aidb_engine::lsm::TXN_MARKS.to_vec(),
-            Profile::Redis | Profile::Replica => Vec::new(),
+            Profile::Replicated | Profile::Redis | Profile::Replica => Vec::new(),
             Profile::Cluster => cluster::coverage_points(),
+            Profile::Raft => [cluster::coverage_points(), vec![cluster::RENEWED]].concat(),
             Profile::Node => node::coverage_points(),
         }
     }
+}
+
+fn erase((world, workload): (WorldConfig, impl Into<Workload>)) -> (WorldConfig, Workload) {
+    (world, workload.into())
 }
 
 /// Returns the planted log bugs that the profiles can detect. The engine and record store check for gaps themselves,
@@ -168,12 +177,7 @@ impl FromStr for Profile {
     fn from_str(name: &str) -> Result<Profile, String> {
         Profile::ALL.iter().copied().find(|profile| profile.name() == name).ok_or_else(|| {
             let names: Vec<_> = Profile::ALL.iter().map(|profile| profile.name()).collect();
-            let hint = match name {
-                "raft" => ". Here, use `cluster` with seeds from 900000000000000",
-                "replicated" => ". Here, use `cluster` with seeds from 1000000000000000",
-                _ => "",
-            };
-            format!("there is no profile '{name}'; available: {}{hint}", names.join(", "))
+            format!("there is no profile '{name}'; available: {}", names.join(", "))
         })
     }
 }
