@@ -124,7 +124,7 @@ def parse_arguments() -> argparse.Namespace:
     if not shard or not 1 <= int(shard[1]) <= int(shard[2]):
         parser.error("--shard takes I/N with 1 <= I <= N, such as 2/8")
     if not arguments.simulator.is_file():
-        parser.error(f"{arguments.simulator} does not exist: run `cargo build --profile sim -p aidb-sim-node`")
+        parser.error(f"{arguments.simulator} does not exist: `cargo sim --version` builds it")
     arguments.shard = slice(int(shard[1]) - 1, None, int(shard[2]))
     return arguments
 

@@ -42,7 +42,7 @@ tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 """
 DEFAULT_DEV_SNIPPET = """
 [dev-dependencies]
-aidb-sim = { path = "../aidb/sim", default-features = false }
+aidb-sim = { path = "../aidb/sim" }
 """
 
 BLOCK = re.compile(r"^ *```(?P<tags>[^\n]*)\n(?P<code>.*?)^ *```|`(?P<inline>aidb = \{[^`]*\})`", re.M | re.S)

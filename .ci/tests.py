@@ -42,7 +42,8 @@ class Binary:
     def area(self) -> str:
         if self.kind != "test":
             return "units"
-        return {ROOT / "sim": "simulated", ROOT / "sim/node": "nodes"}.get(self.package, "processes")
+        areas = {ROOT / "sim": "simulated", ROOT / "sim/workloads": "simulated", ROOT / "sim/node": "nodes"}
+        return areas.get(self.package, "processes")
 
     def group_of(self, is_ignored: bool, reason: str) -> str:
         if not is_ignored:

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A holder may be paused beyond its lease, and not know. So the guarded write has the lock as its condition.
-//! `sim/tests/it/replicated/examples.rs` tests this file under faults.
+//! `sim/workloads/tests/it/replicated/examples.rs` tests this file under faults.
 
 use std::time::Duration;
 

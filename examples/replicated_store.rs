@@ -1,6 +1,6 @@
 //! A replicated key-value store. Start it three times, with `0`, `1` and `2`, and type `set KEY VALUE` or `get KEY`.
 //!
-//! `sim/tests/it/replicated/typed.rs` crash-tests [`execute`] on three nodes.
+//! `sim/workloads/tests/it/replicated/typed.rs` crash-tests [`execute`] on three nodes.
 
 use aidb::replicated::{Cluster, Platform, Replicated};
 use aidb::{MapDef, Options, Result};

@@ -1,7 +1,7 @@
 //! A message broker's routing table. Subscriptions are replicated, and every node mirrors them in memory, indexed by
 //! topic, so that routing a message needs neither the disk nor the network.
 //!
-//! `sim/tests/it/replicated/typed.rs` crash-tests [`Router`] on three nodes.
+//! `sim/workloads/tests/it/replicated/typed.rs` crash-tests [`Router`] on three nodes.
 
 use aidb::replicated::{Cluster, Map, MapEvent, Mirror, Platform, Replicated};
 use aidb::{MapDef, Options, Plain, Result};

@@ -1,6 +1,6 @@
 //! A timestamp oracle, which hands out ranges of numbers that only ever increase, whichever node is asked.
 //!
-//! `sim/tests/it/replicated/typed.rs` crash-tests [`with_oracle`] on three nodes.
+//! `sim/workloads/tests/it/replicated/typed.rs` crash-tests [`with_oracle`] on three nodes.
 
 use aidb::replicated::{Cluster, CommandDef, Replicated};
 use aidb::{MapDef, Options, Result};

@@ -10,7 +10,7 @@
 //! | `queue/lease/NAME` | while a worker has the job. It expires, and that wakes the other workers |
 //! | `result/NAME` | once the job is finished. A job may run twice, and only its first result counts |
 //!
-//! `sim/tests/it/replicated/examples.rs` tests this file under faults.
+//! `sim/workloads/tests/it/replicated/examples.rs` tests this file under faults.
 
 use std::time::Duration;
 

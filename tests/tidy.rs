@@ -201,7 +201,7 @@ fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<Strin
         row_of(exports.find(|(_, items)| items.split(is_separator).any(|item| item == name))?.0)
     };
 
-    let path = source.path.trim_start_matches("sim/src/");
+    let path = source.path.split_once("/src/").unwrap().1;
     let module = path.split(['/', '.']).next().unwrap_or_default();
     if ["lib", "main", "tests"].contains(&module) || path.ends_with("tests.rs") {
         return Vec::new();
@@ -662,8 +662,10 @@ fn the_engine_keeps_its_layers() {
 fn the_simulator_keeps_its_layers() {
     let readme = fs::read_to_string(root().join("sim/README.md")).unwrap();
     let layers = readme.split("## Code map").next().unwrap();
-    let lib = fs::read_to_string(root().join("sim/src/lib.rs")).unwrap();
-    hold(&["sim/src"], |source| simulator_layers(source, &layer_rows(layers), &lib));
+    for dir in ["sim/src", "sim/workloads/src"] {
+        let lib = fs::read_to_string(root().join(dir).join("lib.rs")).unwrap();
+        hold(&[dir], |source| simulator_layers(source, &layer_rows(layers), &lib));
+    }
 }
 
 /// A package cannot include files outside its directory, and a default Windows clone has no symlinks.
@@ -843,8 +845,11 @@ fn every_workflow_job_has_a_timeout() {
 #[test]
 fn cargo_run_starts_the_server() {
     let manifest = |dir: &&str| fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-    let all: String =
-        [".", "src/server", "sim", "sim/node", "tests/front"].iter().chain(LOWER_CRATES).map(manifest).collect();
+    let all: String = [".", "src/server", "sim", "sim/node", "sim/workloads", "tests/front"]
+        .iter()
+        .chain(LOWER_CRATES)
+        .map(manifest)
+        .collect();
     let named: Vec<&str> = all.lines().filter(|line| line.starts_with("default-run")).collect();
     assert_eq!(named, ["default-run = \"aikv\""]);
 }
@@ -852,7 +857,7 @@ fn cargo_run_starts_the_server() {
 #[test]
 fn every_corpus_file_is_used() {
     let code: String =
-        sources(&["tests", "sim/tests", "sim/node", "src"]).into_iter().map(|source| source.text).collect();
+        sources(&["tests", "sim/workloads/tests", "sim/node", "src"]).into_iter().map(|source| source.text).collect();
     let targets = fs::read_to_string(root().join("fuzz/Cargo.toml")).unwrap_or_default();
     // Cache the results, because searching all code is slow and most files need the same word.
     let mut known = BTreeMap::new();
@@ -932,7 +937,7 @@ use aidb_engine::env::*;"
         planted("src/engine/lsm/files/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
     assert_eq!(engine_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `base` | a |\n| `check` | b |\n| `profile` | c |");
-    let upwards = planted("sim/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
+    let upwards = planted("sim/workloads/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
     assert_eq!(simulator_layers(&upwards, &rows, "\npub use base::B;\npub use profile::C;").len(), 2);
     let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
     assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);

@@ -3,8 +3,8 @@
 //! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a
 //! fiber that is killed in the middle of a destructor.
 
-use aidb_sim::case::Case;
-use aidb_sim::shrink::finished;
+use aidb_workloads::case::Case;
+use aidb_workloads::shrink::finished;
 use std::ffi::c_char;
 
 /// The address sanitizer reads this when the process starts.

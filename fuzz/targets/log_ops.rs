@@ -4,6 +4,6 @@
 #[path = "../src/simulated.rs"]
 mod simulated;
 
-use aidb_sim::profile::Profile;
+use aidb_workloads::profile::Profile;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&Profile::Aof.fuzzed_case(input, &Default::default())));

@@ -22,10 +22,7 @@
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
 //! | learn the guarantees of disk and archive | [`SimDisk`], [`SimArchive`] |
 //! | explore every run of a small program | [`Explorer`] |
-//! | run a seeded engine workload against every checker | [`profile`], [`check`](mod@check) |
-//! | run thousands of seeds, or a crash at every disk operation | [`campaign`] |
 //! | write a scenario by hand, with a fault at each step | [`story`] |
-//! | store, replay and shrink a failure | [`case`](mod@case), [`shrink`](mod@shrink) |
 //!
 //! # Example
 //! This program appends numbers to a file, syncing after each one. The test crashes it at random points and checks that
@@ -80,30 +77,25 @@
 //!
 //! Sources: FoundationDB's simulation (faults per run, `buggify`), TigerBeetle's VOPR (a faulty disk model), Burckhardt
 //! et al., "A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs" (priorities).
-#![cfg_attr(not(feature = "profiles"), allow(dead_code, reason = "the profiles use more of a world than programs see"))]
+#![cfg_attr(
+    not(all(feature = "hermetic", feature = "record", feature = "replicated-map", target_os = "linux")),
+    allow(dead_code, reason = "the optional features use more of a world")
+)]
 #![allow(clippy::disallowed_macros, reason = "thread-locals below the fibers: the current world, the pool of stacks")]
 
-// README.md describes the layers.
+// README.md describes the layers. Only AiDb's own workloads may use the hidden items.
 mod api;
-mod base;
-#[cfg(feature = "profiles")]
-pub mod campaign;
-#[cfg(feature = "profiles")]
-pub mod case;
-#[cfg(feature = "profiles")]
-pub mod check;
-#[cfg(feature = "cli")]
 #[doc(hidden)]
-pub mod cli;
-mod enumeration;
+pub mod base;
+#[doc(hidden)]
+pub mod enumeration;
 mod fault;
-#[cfg(feature = "profiles")]
-pub mod profile;
-mod report;
-mod runtime;
-#[cfg(feature = "profiles")]
-pub mod shrink;
-mod shrinker;
+#[doc(hidden)]
+pub mod report;
+#[doc(hidden)]
+pub mod runtime;
+#[doc(hidden)]
+pub mod shrinker;
 #[cfg(test)]
 mod tests;
 
@@ -117,6 +109,9 @@ pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
 pub use api::services::{Sim, SimResult, net, signal, turmoil};
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
+#[doc(hidden)]
+pub use api::test::run_until_done;
 pub use api::test::{InputTest, NodesTest, SimNode, Test, fuzz, test};
 #[cfg(feature = "turmoil")]
 pub use api::{fs, jobs::block_on, jobs::spawn_blocking};
@@ -128,13 +123,9 @@ pub use report::page::page;
 pub use runtime::archive::SimArchive;
 pub use runtime::config::{Damage, Outcome, REPLAY, Schedule, Switch, Violation, WorldConfig};
 pub use runtime::disk::{FileContent, SimDirLock, SimDisk, SimFile};
-#[doc(hidden)]
-pub use runtime::disk::{Harm, Spell};
 pub use runtime::env::SimEnv;
 pub use runtime::harness::{Exit, Harness, run};
 #[doc(hidden)]
 pub use runtime::host;
 pub use runtime::net::{Message, SimNet};
-#[doc(hidden)]
-pub use runtime::server_program::Program;
 pub use runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};

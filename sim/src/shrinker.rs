@@ -1,7 +1,7 @@
 //! Workload-independent shrinking of faults, whole-run conditions (such as latency and clock drift) and the schedule. A
 //! *trial* is one candidate configuration to run.
 //!
-//! [`shrink`](crate::shrink) builds on this to also shrink a case's workload. [`test`](crate::test) uses it directly,
+//! `aidb-workloads` builds on this to also shrink a case's workload. [`test`](crate::test) uses it directly,
 //! because an arbitrary program has no operation list.
 
 use crate::{At, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, Outcome, Rate, Schedule, Violation, WorldConfig};
@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// A test case that can be rerun with a modified world configuration.
-pub(crate) trait Trial: Clone + PartialEq {
+pub trait Trial: Clone + PartialEq {
     fn world(&self) -> &WorldConfig;
 
     fn world_mut(&mut self) -> &mut WorldConfig;
@@ -27,32 +27,32 @@ pub(crate) trait Trial: Clone + PartialEq {
 
 /// The shrinking budget, and the property to preserve.
 #[derive(Clone, Copy)]
-pub(crate) struct Bounds {
-    pub(crate) runs_max: u64,
+pub struct Bounds {
+    pub runs_max: u64,
     /// The wall-clock time limit, measured from the first run.
-    pub(crate) time_max: Duration,
+    pub time_max: Duration,
     /// Maps a violation to a key. A candidate is accepted only if its key matches the original failure's.
-    pub(crate) failure_key: fn(&Violation) -> String,
+    pub failure_key: fn(&Violation) -> String,
 }
 
 impl Bounds {
     /// Allows `runs_max` runs of any duration, and preserves the kind of violation.
-    pub(crate) fn runs(runs_max: u64) -> Bounds {
+    pub fn runs(runs_max: u64) -> Bounds {
         Bounds { runs_max, time_max: Duration::MAX, failure_key: |violation| violation.kind.clone() }
     }
 }
 
 /// Searches for the smallest trial that fails in the same way as the original.
-pub(crate) struct Shrinker<T> {
+pub struct Shrinker<T> {
     bounds: Bounds,
     failure_key: String,
     runs: u64,
     start: Instant,
-    pub(crate) best: T,
+    pub best: T,
 }
 
 /// Returns the fault events that are listed explicitly in `world`.
-pub(crate) fn events(world: &WorldConfig) -> Vec<FaultEvent> {
+pub fn events(world: &WorldConfig) -> Vec<FaultEvent> {
     let planned = match &world.plan {
         FaultPlan::Explicit(events) => events.clone(),
         FaultPlan::Seeded => Vec::new(),
@@ -61,7 +61,7 @@ pub(crate) fn events(world: &WorldConfig) -> Vec<FaultEvent> {
 }
 
 /// Tries to remove progressively smaller chunks from a list. `try_remove` returns whether it removed the given range.
-pub(crate) fn parts(mut length: usize, mut try_remove: impl FnMut(Range<usize>) -> bool) {
+pub fn parts(mut length: usize, mut try_remove: impl FnMut(Range<usize>) -> bool) {
     let mut size = length;
     while size > 0 {
         let mut at = 0;
@@ -83,7 +83,7 @@ impl<T: Trial> Shrinker<T> {
     /// # Errors
     /// Fails if the trial passes, or if its failure is not reproducible.
     #[expect(clippy::disallowed_methods, reason = "the time of whoever waits, outside the simulated world")]
-    pub(crate) fn new(trial: &T, bounds: Bounds) -> Result<Shrinker<T>, String> {
+    pub fn new(trial: &T, bounds: Bounds) -> Result<Shrinker<T>, String> {
         let start = Instant::now();
         let mut recording = trial.clone();
         recording.world_mut().record_switches = true;
@@ -108,7 +108,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Repeats `round` until it makes no progress or the budget runs out. Returns the smallest trial and the run count.
-    pub(crate) fn exhaust(mut self, round: impl Fn(&mut Shrinker<T>)) -> (T, u64) {
+    pub fn exhaust(mut self, round: impl Fn(&mut Shrinker<T>)) -> (T, u64) {
         loop {
             let before = self.best.clone();
             round(&mut self);
@@ -148,7 +148,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Applies `change` to a copy of the best trial, and keeps the result if it still fails.
-    pub(crate) fn change(&mut self, change: impl FnOnce(&mut T)) -> bool {
+    pub fn change(&mut self, change: impl FnOnce(&mut T)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate);
         self.keep(&candidate)
@@ -156,7 +156,7 @@ impl<T: Trial> Shrinker<T> {
 
     /// Shrinks one of the best trial's lists, which `length` measures and `drain` removes a range from. If `retarget`
     /// is set, a candidate that stops failing is retried with its crash moved.
-    pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retarget: bool) {
+    pub fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retarget: bool) {
         parts(length(&self.best), |chunk| {
             let mut candidate = self.best.clone();
             drain(&mut candidate, chunk);
@@ -188,7 +188,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Tries to disable whole-run conditions such as latency, spurious wakeups and clock drift.
-    pub(crate) fn conditions(&mut self) {
+    pub fn conditions(&mut self) {
         self.change(|trial| trial.world_mut().schedule = Schedule::Calm);
         self.change(|trial| trial.world_mut().faults.latency_ns_max = 0);
         self.change(|trial| trial.world_mut().faults.remote_latency_ns_max = 0);
@@ -204,7 +204,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Removes the fault events that are not needed to reproduce the failure.
-    pub(crate) fn faults(&mut self) {
+    pub fn faults(&mut self) {
         self.remove(
             |trial| match &trial.world().plan {
                 FaultPlan::Explicit(events) => events.len(),
@@ -298,7 +298,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Tries to simplify each power loss to one that discards all unsynced data.
-    pub(crate) fn losses(&mut self) {
+    pub fn losses(&mut self) {
         for at in 0..events(self.best.world()).len() {
             self.change(|trial| {
                 if let FaultPlan::Explicit(events) = &mut trial.world_mut().plan
@@ -312,7 +312,7 @@ impl<T: Trial> Shrinker<T> {
     }
 
     /// Removes the thread switches that are not needed to reproduce the failure.
-    pub(crate) fn preemptions(&mut self) {
+    pub fn preemptions(&mut self) {
         self.remove(
             |trial| match &trial.world().schedule {
                 Schedule::Explicit(switches) => switches.len(),

@@ -41,12 +41,12 @@
 // operating system before it is acknowledged, and under `always` it also reaches the disk. [`Server::stop`] lets
 // sessions send their pending replies, then syncs and closes the storage. **Tripped by** `cmd_reply_before_sync`.
 // **Checked by** `blocking_or_long_work_does_not_stall_other_tasks`, `acknowledged_writes_survive_under_everysec` and
-// `sim/src/check/server/durability.rs`.
+// `sim/workloads/src/check/server/durability.rs`.
 //
 // **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 
-// The unit tests run only in the build for the operating system.
-#![cfg(not(all(test, feature = "fibers")))]
+// The unit tests run only in the build for the operating system. sim/node/Cargo.toml explains `simulator`.
+#![cfg(any(not(feature = "fibers"), all(feature = "simulator", not(test))))]
 
 #[doc(hidden)]
 pub mod acl;

@@ -111,7 +111,8 @@ fn compile(store: &Store, draw: &Draw) -> Result<Result<Vec<CargoLine>, Vec<Diag
     if draw.uses_tests {
         cargo.args(["--no-run", "--workspace"]);
     } else {
-        cargo.args(["--package", &format!("aidb-{}", draw.program_name())]);
+        let package = if draw.has_server() { "aidb-sim-node" } else { "aidb-workloads" };
+        cargo.args(["--package", package, "--features", "simulator"]);
     }
     if !draw.is_debug {
         cargo.arg("--profile=sim");

@@ -47,7 +47,7 @@ impl Draw {
         self.profiles.iter().any(|profile| profile == "node" || NODE_SUBSETS.contains(&profile.as_str()))
     }
 
-    pub fn program_name(&self) -> &'static str {
+    fn program_name(&self) -> &'static str {
         if self.has_server() { "sim-node" } else { "sim" }
     }
 }

@@ -18,8 +18,11 @@ inherits = "dev"
 
 const SIMULATOR_MANIFEST: &str = r#"
 [package]
-name = "aidb-sim"
+name = "aidb-workloads"
 edition = "2024"
+
+[features]
+simulator = []
 
 [dependencies]
 aidb = { path = ".." }

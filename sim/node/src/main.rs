@@ -2,5 +2,5 @@
 
 fn main() -> std::process::ExitCode {
     aidb_sim_node::simulated::install();
-    aidb_sim::cli::main()
+    aidb_workloads::cli::main()
 }

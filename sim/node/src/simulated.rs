@@ -1,7 +1,8 @@
 //! The production server, recompiled to run on fibers with a simulated clock, disk and network.
 //!
 //! This package compiles `src/server` with the feature `fibers`, which takes the runtime and the environment from this
-//! module. The workloads and checkers live in `aidb_sim::profile::node`, and [`install`] registers this server with them.
+//! module. The workloads and checkers live in `aidb_workloads::profile::node`, and [`install`] registers this
+//! server with them.
 
 mod logs;
 mod running;
@@ -12,7 +13,7 @@ pub(crate) use running::RunningEnv as HostEnv;
 use crate::flags::{Invocation, parse};
 use crate::parameters::{Effect, PARAMETERS, SettingKind};
 use aidb_sim::host::CountingAllocator;
-use aidb_sim::profile::node::Program;
+use aidb_workloads::profile::node::Program;
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator::NEW;

@@ -1,14 +1,15 @@
 //! Simulates complete servers with few enough seeds for `cargo test`. Use `sim-node sweep` for longer runs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
-use aidb_sim::campaign::{self, fingerprint};
-use aidb_sim::case::Case;
-use aidb_sim::profile::Profile;
-use aidb_sim::profile::node::case::{
+use aidb_sim::LossMode;
+use aidb_sim::runtime::disk::Harm;
+use aidb_sim::test_scale::scaled;
+use aidb_workloads::campaign::{self, fingerprint};
+use aidb_workloads::case::Case;
+use aidb_workloads::profile::Profile;
+use aidb_workloads::profile::node::case::{
     Action, DiskFault, Flag, Obstacle, Op, Procedure, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
-use aidb_sim::test_scale::scaled;
-use aidb_sim::{Harm, LossMode};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -545,7 +546,7 @@ fn old_nodes_expose_planted_format_gate_bugs() {
         let violation = |seed: u64, planted: &[&str]| {
             let mut case =
                 case_without_faults(seed, Topology::Cluster { nodes: 3, groups: 1 }, &[], steps.clone(), planted);
-            if let aidb_sim::profile::Workload::Node(workload) = &mut case.workload {
+            if let aidb_workloads::profile::Workload::Node(workload) = &mut case.workload {
                 workload.old_nodes.clone_from(&old_nodes);
             }
             case.run().outcome.violation
@@ -558,7 +559,7 @@ fn old_nodes_expose_planted_format_gate_bugs() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_user_change_exposes_a_rule_that_bypasses_the_gate() {
-    use aidb_sim::profile::node::case::Metadata;
+    use aidb_workloads::profile::node::case::Metadata;
 
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     assert!(step_detects("gate_admits_new_rule", cluster, &["compatible-with 0.3.0"], &Action::Change(Metadata::User)));
@@ -773,7 +774,7 @@ fn a_planted_bug_is_reported_with_its_replay_and_its_page() {
     };
     let (status, report) = sim("swarm --profile replica --seeds 0..100 --planted server_stream_unsynced --jobs 1");
     assert_eq!(status, Some(1), "{report}");
-    assert!(report.contains("replay:  cargo run --profile sim -p aidb-sim-node -- run --seed"), "{report}");
+    assert!(report.contains("replay:  cargo sim run --seed"), "{report}");
     let case = report.lines().find_map(|line| line.trim().strip_prefix("case:")).unwrap().trim();
     let (_, page) = sim(&format!("trace {case} --format html"));
     let violation = Case::read(&dir.path().join(case)).unwrap().violation.unwrap();

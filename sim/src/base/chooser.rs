@@ -187,7 +187,7 @@ pub fn roll(seed: u64, site: &str, index: u64) -> u64 {
 
 /// [`roll`] with the site already mixed into the seed.
 #[inline]
-pub(crate) fn roll_at(site_seed: u64, index: u64) -> u64 {
+pub fn roll_at(site_seed: u64, index: u64) -> u64 {
     // Apply splitmix64's finalizer twice, so that neighbouring indices give independent results.
     let mut z = finalize(site_seed.wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
     z = finalize(z ^ site_seed.rotate_left(32));
@@ -203,51 +203,51 @@ fn finalize(mut z: u64) -> u64 {
 
 /// A small random number generator, seeded by a salt, that decides the details of one fault.
 #[derive(Clone, Debug)]
-pub(crate) struct Salted {
+pub struct Salted {
     salt: u64,
     index: u64,
 }
 
 impl Salted {
-    pub(crate) fn new(salt: u64) -> Salted {
+    pub fn new(salt: u64) -> Salted {
         Salted { salt, index: 0 }
     }
 
-    pub(crate) fn bits(&mut self) -> u64 {
+    pub fn bits(&mut self) -> u64 {
         self.index += 1;
         roll_at(self.salt, self.index)
     }
 
-    pub(crate) fn below(&mut self, n: u64) -> u64 {
+    pub fn below(&mut self, n: u64) -> u64 {
         assert!(n > 0, "cannot choose from an empty range");
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
 
     /// Returns true with a chance of one in `n`.
-    pub(crate) fn one_in(&mut self, n: u64) -> bool {
+    pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
     /// Returns one of the `choices`, which are equally likely.
-    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
     }
 
     /// Puts `items` in a random order.
-    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);
         }
     }
 
     /// Makes a weighted random choice from `table`. See [`choose_by`].
-    pub(crate) fn choose<T: Copy>(&mut self, table: &[(T, u64)]) -> T {
+    pub fn choose<T: Copy>(&mut self, table: &[(T, u64)]) -> T {
         choose_by(table, |n| self.below(n))
     }
 
     /// Returns a random index into `weights`, with probability proportional to its weight. Returns `weights.len()` if
     /// all weights are 0.
-    pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
+    pub fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut remaining = self.below(weights.iter().sum::<u64>().max(1));
         for (slot, weight) in weights.iter().enumerate() {
             if remaining < *weight {

@@ -1,5 +1,5 @@
 //! Building blocks for every other layer: seeded randomness, the event trace and test scaling.
 
-pub(crate) mod chooser;
+pub mod chooser;
 pub mod test_scale;
 pub(crate) mod trace;

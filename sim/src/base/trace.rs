@@ -150,7 +150,6 @@ impl Trace {
     }
 
     /// Returns the memory that the recorded events take.
-    #[cfg(feature = "profiles")]
     pub(crate) fn heap_bytes(&self) -> usize {
         let note_bytes: usize = self.events.iter().map(|event| event.note.capacity()).sum();
         self.events.capacity() * size_of::<TraceEvent>() + note_bytes

@@ -83,25 +83,25 @@ impl DiskFault {
 }
 
 /// The first fault of a pair.
-pub(crate) struct FirstFault {
-    pub(crate) point: DiskPoint,
-    pub(crate) event: FaultEvent,
+pub struct FirstFault {
+    pub point: DiskPoint,
+    pub event: FaultEvent,
     kind: DiskFault,
 }
 
 /// Planned pairs of faults.
 #[derive(Default)]
-pub(crate) struct FaultPairs {
+pub struct FaultPairs {
     /// Pairs that end in a power loss while the first fault's leftovers are unsynced. These expose a recovery that
     /// trusts the page cache, so they run first.
-    pub(crate) on_leftovers: Vec<Sequence>,
-    pub(crate) others: Vec<Sequence>,
+    pub on_leftovers: Vec<Sequence>,
+    pub others: Vec<Sequence>,
 }
 
 impl Planner {
     /// Plans every crash before and after each operation, and every error that it can return. The only pruning is exact:
     /// all power losses are alike when nothing is unsynced.
-    pub(crate) fn singles(&mut self, points: &[DiskPoint]) -> Vec<Sequence> {
+    pub fn singles(&mut self, points: &[DiskPoint]) -> Vec<Sequence> {
         use LossMode::{All, Garbage, Nothing, Prefix, Sectors};
         let mut events = Vec::new();
         for point in points {
@@ -122,7 +122,7 @@ impl Planner {
     }
 
     /// Plans the first faults, given the `points` of the fault-free run.
-    pub(crate) fn first_faults(&mut self, points: &[DiskPoint]) -> Vec<FirstFault> {
+    pub fn first_faults(&mut self, points: &[DiskPoint]) -> Vec<FirstFault> {
         let mut candidates = Vec::new();
         for point in points {
             candidates.extend(DiskFault::at(point).map(|kind| (point, kind)));
@@ -140,7 +140,7 @@ impl Planner {
 
     /// Adds the pairs that begin with `first`, given the `points` that followed it. At least one fault of each pair is a
     /// crash or a power loss.
-    pub(crate) fn pairs(&mut self, first: &FirstFault, points: &[DiskPoint], pairs: &mut FaultPairs) {
+    pub fn pairs(&mut self, first: &FirstFault, points: &[DiskPoint], pairs: &mut FaultPairs) {
         let restart = points.iter().position(|point| point.process != first.point.process).unwrap_or(0);
         let origin = mix(first.kind as u64, first.point.before.shape);
         for (index, point) in points.iter().enumerate() {

@@ -8,13 +8,13 @@ use crate::fault::{At, Fault, FaultConfig, FaultEvent};
 use crate::runtime::survey::Hold;
 
 /// The longest hold, which outlasts an election.
-pub(crate) const HOLD_NS_MAX: u64 = 3_000_000_000;
+pub const HOLD_NS_MAX: u64 = 3_000_000_000;
 /// The minimum time for which a hold outlasts the change.
 const MARGIN_NS_MIN: u64 = 5_000_000;
 
 impl Planner {
     /// Plans the `holds` that last at most `ns_max`, and returns the start time and the fault of each.
-    pub(crate) fn holds(&mut self, holds: &[Hold], config: &FaultConfig, ns_max: u64) -> Vec<(u64, FaultEvent)> {
+    pub fn holds(&mut self, holds: &[Hold], config: &FaultConfig, ns_max: u64) -> Vec<(u64, FaultEvent)> {
         // Leave time for the change to be synced and to reach the other nodes.
         let margin_ns = MARGIN_NS_MIN + 2 * (config.latency_ns_max + config.frame_latency_ns_max);
         let mut planned = Vec::new();

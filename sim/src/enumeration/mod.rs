@@ -7,8 +7,8 @@
 //! **Limits:** pairs and holds are pruned by class, and a class ignores the data. Two states in one class can therefore
 //! behave differently. Another seed picks other members of each class.
 
-pub(crate) mod disk;
-pub(crate) mod holds;
+pub mod disk;
+pub mod holds;
 pub(crate) mod spread;
 
 use crate::fault::{FaultEvent, FaultPlan};
@@ -16,32 +16,32 @@ use crate::runtime::config::WorldConfig;
 use aidb_engine::base::hash::Map;
 
 /// The faults to inject in one run.
-pub(crate) type Sequence = Vec<FaultEvent>;
+pub type Sequence = Vec<FaultEvent>;
 
 /// Returns `world` with only these faults. Conditions such as latencies and lowered limits still apply.
-pub(crate) fn with_only(world: &WorldConfig, faults: &[FaultEvent]) -> WorldConfig {
+pub fn with_only(world: &WorldConfig, faults: &[FaultEvent]) -> WorldConfig {
     WorldConfig { plan: FaultPlan::Explicit(faults.to_vec()), also: Vec::new(), ..world.clone() }
 }
 
 /// Puts `items` in an order that depends only on `seed`.
-pub(crate) fn shuffle<T>(items: &mut [T], seed: u64) {
+pub fn shuffle<T>(items: &mut [T], seed: u64) {
     for at in 1..items.len() {
         items.swap(at, (crate::roll(seed, "enum order", at as u64) % (at as u64 + 1)) as usize);
     }
 }
 
 /// Plans the runs for one workload.
-pub(crate) struct Planner {
+pub struct Planner {
     seed: u64,
     /// How many members of each class are run.
     per_class: u64,
     members: Map<u64, u64>,
     /// The number of candidates that were dropped as equivalent to a planned run.
-    pub(crate) pruned: u64,
+    pub pruned: u64,
 }
 
 impl Planner {
-    pub(crate) fn new(seed: u64, per_class: u64) -> Planner {
+    pub fn new(seed: u64, per_class: u64) -> Planner {
         Planner { seed, per_class, members: Map::default(), pruned: 0 }
     }
 

@@ -9,19 +9,19 @@ const MILLION: u128 = 1_000_000;
 
 /// A node's clock, which keeps exact time until a fault changes it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Clock {
+pub struct Clock {
     /// When the drift last changed, and the clock's reading at that time, in nanoseconds.
     last_change: (u64, u64),
     /// The drift since `last_change`, in parts per million.
     drift_ppm: i32,
     /// The wall-clock offset, in microseconds.
-    pub(crate) ahead_us: i64,
+    pub ahead_us: i64,
 }
 
 impl Clock {
     /// Returns the clock's reading at simulated time `now_ns`. Readings never decrease.
     #[inline]
-    pub(crate) fn shows(&self, now_ns: u64) -> u64 {
+    pub fn shows(&self, now_ns: u64) -> u64 {
         let elapsed = now_ns - self.last_change.0;
         self.last_change.1
             + if self.drift_ppm == 0 { elapsed } else { (u128::from(elapsed) * self.speed() / MILLION) as u64 }

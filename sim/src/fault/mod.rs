@@ -541,8 +541,8 @@ struct Sites {
 
 /// The fault injector for one run. It counts operations, decides which ones fail, and records the faults that fired.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
-    pub(crate) config: FaultConfig,
+pub struct Faults {
+    pub config: FaultConfig,
     seeded: bool,
     /// False while the test has disabled crashes.
     pub(crate) crashes_on: bool,
@@ -556,7 +556,7 @@ pub(crate) struct Faults {
     pub(crate) spares_disk: bool,
     listed: BTreeMap<At, Vec<Fault>>,
     /// A fault that a workload has requested for the next applicable operation.
-    pub(crate) ordered: Option<Fault>,
+    pub ordered: Option<Fault>,
     sites: Sites,
     pub(crate) ios: u64,
     pub(crate) ops: u64,
@@ -572,10 +572,10 @@ pub(crate) struct Faults {
     links: network::Links,
     pause: Option<pause::PendingPause>,
     /// Each node's clock, indexed by node number.
-    pub(crate) clocks: Vec<clock::Clock>,
+    pub clocks: Vec<clock::Clock>,
     no_space_until: u64,
     no_space_salt: u64,
-    pub(crate) fired: Vec<FaultEvent>,
+    pub fired: Vec<FaultEvent>,
 }
 
 impl Faults {

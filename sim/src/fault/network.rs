@@ -228,7 +228,7 @@ impl Faults {
 
     /// Cuts `node` off from the others until the simulated time `until_second`, in place of any current partition.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
-    pub(crate) fn isolate(&mut self, node: u8, until_second: u64) {
+    pub fn isolate(&mut self, node: u8, until_second: u64) {
         self.links.cut = Some((until_second, Cut::Alone(node)));
     }
 

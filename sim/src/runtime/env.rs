@@ -35,13 +35,13 @@ const ROUNDING_TOLERANCE_US: u64 = 2;
 /// Bounds on the expiry clock, in microseconds since 1970: the latest time the database has certainly seen, and the
 /// latest it may have reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Shown {
-    pub(crate) since: u64,
-    pub(crate) ever: u64,
+pub struct Shown {
+    pub since: u64,
+    pub ever: u64,
 }
 
 /// Returns the bounds on the expiry clock.
-pub(crate) fn expiry_clock_bounds() -> Shown {
+pub fn expiry_clock_bounds() -> Shown {
     world::current().map_or_else(Shown::default, |world| {
         let core = world.core.borrow();
         let Some((time, at)) = core.expiry_read else {
@@ -56,7 +56,7 @@ pub(crate) fn expiry_clock_bounds() -> Shown {
 ///
 /// # Errors
 /// Fails if the clock did not advance by the time that elapsed since the previous reading.
-pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
+pub fn check_expiry_clock(time: u64) -> Result<(), String> {
     if time == 0 {
         return Ok(());
     }
@@ -77,7 +77,7 @@ pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
 
 /// Records that the database is about to be opened. Unless it was `closed` cleanly, its expiry clock may resume from an
 /// earlier time.
-pub(crate) fn clock_restarts(closed: bool) {
+pub fn clock_restarts(closed: bool) {
     if let Some(world) = world::current() {
         let mut core = world.core.borrow_mut();
         core.expiry_read = None;
@@ -93,19 +93,19 @@ fn live_world() -> Option<Rc<World>> {
 }
 
 /// See [`SimEnv::tell`].
-pub(crate) fn tell(text: impl FnOnce() -> String) {
+pub fn tell(text: impl FnOnce() -> String) {
     if let Some(world) = live_world() {
         world.core.borrow_mut().annotate(Event::Told, text);
     }
 }
 
 /// Returns whether a fault has corrupted data at rest.
-pub(crate) fn is_damaged() -> bool {
+pub fn is_damaged() -> bool {
     world::current().is_some_and(|world| !world.disks[0].borrow().damage.is_empty())
 }
 
 /// Returns whether a part of the disk is permanently unreadable.
-pub(crate) fn has_bad_sectors() -> bool {
+pub fn has_bad_sectors() -> bool {
     let is_sticky = |event: &FaultEvent| matches!(event.fault, Fault::ReadError { sticky: true });
     world::current().is_some_and(|world| world.core.borrow().faults.fired.iter().any(is_sticky))
 }
@@ -116,11 +116,13 @@ impl SimEnv {
     #[doc(hidden)]
     pub const RUNNING: SimEnv = SimEnv { disk: None };
 
-    pub(crate) fn new(process: Process) -> SimEnv {
+    #[doc(hidden)]
+    pub fn new(process: Process) -> SimEnv {
         SimEnv { disk: Some(SimDisk::new(process)) }
     }
 
-    pub(crate) fn process(&self) -> Process {
+    #[doc(hidden)]
+    pub fn process(&self) -> Process {
         match &self.disk {
             Some(disk) => disk.process,
             None => host::process(&host::world()),
@@ -154,8 +156,8 @@ impl SimEnv {
     }
 
     /// Runs `body` as the build `code_id` of an application. Other code, such as a user's own test, has no code ID.
-    #[cfg(feature = "profiles")]
-    pub(crate) fn as_build<T>(&self, code_id: u64, body: impl FnOnce() -> T) -> T {
+    #[doc(hidden)]
+    pub fn as_build<T>(&self, code_id: u64, body: impl FnOnce() -> T) -> T {
         let set = |code_id| {
             if let Caller::Fiber(world, me) = caller() {
                 world.core.borrow_mut().threads[me as usize].code_id = code_id;

@@ -28,7 +28,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// The reason for an exemption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// A process is killed, or its machine loses power.
     Crash,
     /// An operator action may have caused quorum loss.
@@ -59,11 +59,11 @@ pub(crate) enum Cause {
 }
 
 /// Causes that can explain a storage error.
-pub(crate) const DISK: &[Cause] = &[Cause::DiskError, Cause::Damage];
+pub const DISK: &[Cause] = &[Cause::DiskError, Cause::Damage];
 /// Causes that can explain a late or missing sync.
-pub(crate) const DISK_OR_STALL: &[Cause] = &[Cause::DiskError, Cause::Damage, Cause::Stall];
+pub const DISK_OR_STALL: &[Cause] = &[Cause::DiskError, Cause::Damage, Cause::Stall];
 /// Causes that may lose a reply, depose a leader or break a link. Excludes graceful shutdowns and membership changes.
-pub(crate) const ABRUPT: &[Cause] = &[
+pub const ABRUPT: &[Cause] = &[
     Cause::Crash,
     Cause::Outage,
     Cause::DiskError,
@@ -78,7 +78,7 @@ pub(crate) const ABRUPT: &[Cause] = &[
 
 /// The nodes covered by an exemption or rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Nodes {
+pub enum Nodes {
     One(u8),
     All,
 }
@@ -91,7 +91,7 @@ impl Nodes {
 
 /// How long an exemption lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lasts {
+pub enum Lasts {
     /// A duration in nanoseconds.
     For(u64),
     /// Until the affected node restarts.
@@ -115,17 +115,17 @@ const OPEN: u64 = u64::MAX;
 
 /// How often a rule was applied, and how often it was skipped because of an exemption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RuleCount {
-    pub(crate) applied: u64,
-    pub(crate) skipped: u64,
+pub struct RuleCount {
+    pub applied: u64,
+    pub skipped: u64,
 }
 
 /// Counters keyed by rule name.
-pub(crate) type RuleCounts = BTreeMap<String, RuleCount>;
+pub type RuleCounts = BTreeMap<String, RuleCount>;
 
 /// The exemptions recorded during a run.
 #[derive(Debug, Default)]
-pub(crate) struct Exemptions {
+pub struct Exemptions {
     all: Vec<Exemption>,
     counts: BTreeMap<&'static str, RuleCount>,
 }
@@ -186,7 +186,7 @@ impl Exemptions {
     }
 
     /// Ends the exemptions that last until all nodes are healthy. The health check started at `check_start_ns`.
-    pub(crate) fn note_healthy(&mut self, check_start_ns: u64, now_ns: u64) {
+    pub fn note_healthy(&mut self, check_start_ns: u64, now_ns: u64) {
         self.end(now_ns, |exemption| {
             exemption.lasts == Lasts::UntilHealthy && exemption.during_ns.start < check_start_ns
         });
@@ -208,13 +208,13 @@ impl Exemptions {
         })
     }
 
-    pub(crate) fn counts(&self) -> RuleCounts {
+    pub fn counts(&self) -> RuleCounts {
         self.counts.iter().map(|(rule, count)| ((*rule).to_owned(), *count)).collect()
     }
 }
 
 /// Records an exemption starting now.
-pub(crate) fn add_exemption(cause: Cause, nodes: Nodes, lasts: Lasts) {
+pub fn add_exemption(cause: Cause, nodes: Nodes, lasts: Lasts) {
     let world = world();
     let mut core = world.core.borrow_mut();
     let now_ns = core.now_ns;
@@ -222,17 +222,17 @@ pub(crate) fn add_exemption(cause: Cause, nodes: Nodes, lasts: Lasts) {
 }
 
 /// Returns whether any of the causes affected any of the nodes during the interval.
-pub(crate) fn is_exempt(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
+pub fn is_exempt(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
     world().core.borrow().exemptions.overlap(causes, nodes, &during_ns)
 }
 
 /// Returns whether a rule applies, meaning that no exemption matches, and updates its counters.
-pub(crate) fn applies(rule: &'static str, causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
+pub fn applies(rule: &'static str, causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
     count(rule, !is_exempt(causes, nodes, during_ns))
 }
 
 /// Counts a rule as applied or skipped, and returns `is_applied`.
-pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
+pub fn count(rule: &'static str, is_applied: bool) -> bool {
     let world = world();
     let mut core = world.core.borrow_mut();
     let count = core.exemptions.counts.entry(rule).or_default();
@@ -245,12 +245,12 @@ pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
 }
 
 /// Returns the open-ended interval that starts at `ns`.
-pub(crate) fn since(ns: u64) -> Range<u64> {
+pub fn since(ns: u64) -> Range<u64> {
     ns..OPEN
 }
 
 /// Like [`since`], but extended backwards to cover earlier faults whose effects may linger.
-pub(crate) fn lately(ns: u64) -> Range<u64> {
+pub fn lately(ns: u64) -> Range<u64> {
     since(ns.saturating_sub(RECOVERY_WINDOW_NS))
 }
 

@@ -58,7 +58,7 @@ const LOW_LIMITS: &[&str] = &[
 ];
 
 /// Every declared knob, by name.
-pub(crate) static DECLARED: LazyLock<BTreeMap<&'static str, KnobSpec>> = LazyLock::new(|| {
+pub static DECLARED: LazyLock<BTreeMap<&'static str, KnobSpec>> = LazyLock::new(|| {
     let layers = aidb_engine::KNOBS.iter();
     #[cfg(all(feature = "replicated-map", target_os = "linux"))]
     let layers = layers.chain(aidb_consensus::KNOBS);
@@ -76,8 +76,7 @@ fn is_varied() -> bool {
 }
 
 /// Returns how the worlds that `run` creates use each knob that they read. Those in `kept` are not lowered.
-#[cfg(any(test, feature = "cli"))]
-pub(crate) fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, KnobUse>) {
+pub fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, KnobUse>) {
     let recording = Rc::new(Recording { kept: kept.iter().cloned().collect(), uses: RefCell::default() });
     RECORDING.set(Some(Rc::clone(&recording)));
     let result = run();
@@ -99,10 +98,10 @@ pub(crate) fn current_crossed(name: &'static str) {
 
 /// What a run did with a knob.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KnobUse {
+pub struct KnobUse {
     /// The value, if the seed lowered it.
-    pub(crate) lowered_to: Option<u64>,
-    pub(crate) is_crossed: bool,
+    pub lowered_to: Option<u64>,
+    pub is_crossed: bool,
 }
 
 struct Recording {

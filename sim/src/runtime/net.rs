@@ -52,7 +52,8 @@ pub struct SimNet {
 
 impl SimNet {
     /// Opens an address on a network with `nodes` nodes.
-    pub(crate) fn new(address: u8, nodes: u8) -> SimNet {
+    #[doc(hidden)]
+    pub fn new(address: u8, nodes: u8) -> SimNet {
         if let Caller::Fiber(world, _) = caller() {
             world.network.borrow_mut().nodes = nodes;
         }
@@ -92,7 +93,8 @@ impl SimNet {
     }
 
     /// Sends a frame, which may be lost.
-    pub(crate) fn post(&self, to: u8, bytes: Bytes) {
+    #[doc(hidden)]
+    pub fn post(&self, to: u8, bytes: Bytes) {
         let Caller::Fiber(world, me) = caller() else { return };
         {
             let core = &mut *world.core.borrow_mut();
@@ -122,7 +124,8 @@ impl SimNet {
     }
 
     /// Waits up to `timeout` for a frame. Only one fiber may wait on an address at a time.
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
+    #[doc(hidden)]
+    pub fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
         let Caller::Fiber(world, me) = caller() else { return None };
         world.switch_point(me);
         let deadline = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
@@ -191,6 +194,6 @@ impl aidb::replicated::KnownNodes for SimNet {
 }
 
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
-pub(crate) fn address_of(node: u8) -> String {
+pub fn address_of(node: u8) -> String {
     format!("{}:7000", crate::host::world().machines.borrow().address(node))
 }

@@ -79,7 +79,8 @@ impl SimEnv {
     ///
     /// # Panics
     /// If called outside a fiber.
-    pub(crate) fn run_node(&self, node: u8, main: impl FnOnce(SimEnv) + 'static) -> Exit {
+    #[doc(hidden)]
+    pub fn run_node(&self, node: u8, main: impl FnOnce(SimEnv) + 'static) -> Exit {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
             Caller::Dying => return Exit::Violated,
@@ -118,7 +119,8 @@ impl SimEnv {
 
     /// Kills `node`, or every node if it is `None`. Passing a `loss` makes this a power loss. Does nothing unless
     /// called from a live fiber.
-    pub(crate) fn crash_nodes(&self, node: Option<u8>, loss: Option<Loss>) {
+    #[doc(hidden)]
+    pub fn crash_nodes(&self, node: Option<u8>, loss: Option<Loss>) {
         if let Caller::Fiber(world, me) = caller() {
             world.begin_crash(Crash { node, loss });
             world.block_for(me, 1, Reason::Sleep);
@@ -126,13 +128,15 @@ impl SimEnv {
     }
 
     /// Returns a power-loss outcome, as a pure function of the seed and `index`.
-    pub(crate) fn loss(&self, index: u64) -> Loss {
+    #[doc(hidden)]
+    pub fn loss(&self, index: u64) -> Loss {
         crate::runtime::world::current().map_or(Loss::ALL, |world| world.core.borrow().faults.loss(index))
     }
 
     /// Calls `read` with the log segments in `dir` on `node`, limited to the data guaranteed to survive a power loss.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
-    pub(crate) fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
+    #[doc(hidden)]
+    pub fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
         match crate::runtime::world::current() {
             Some(world) => read(&world.disks[usize::from(node)].borrow().durable(dir, "log")),
             None => read(&[]),
@@ -143,7 +147,8 @@ impl SimEnv {
     ///
     /// A minority of the nodes may stay unavailable until [`end_left`](Self::end_left) is called. Returns the
     /// unavailable nodes that the caller must kill.
-    pub(crate) fn end_faults(&self, nodes: u8) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn end_faults(&self, nodes: u8) -> Vec<u8> {
         let Caller::Fiber(world, _) = caller() else { return Vec::new() };
         let mut core = world.core.borrow_mut();
         core.wake_all(|reason| reason == Reason::Pause);
@@ -154,7 +159,8 @@ impl SimEnv {
 
     /// Reconnects the nodes that stayed unavailable when the faults ended.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
-    pub(crate) fn end_left(&self) {
+    #[doc(hidden)]
+    pub fn end_left(&self) {
         if let Caller::Fiber(world, _) = caller() {
             world.core.borrow_mut().faults.reconnect_all();
         }

@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 /// The number of nodes that every world has room for. Only a service test can have more.
-pub(crate) const NODES_MAX: usize = 7;
+pub const NODES_MAX: usize = 7;
 
 /// Why a fiber is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +77,10 @@ pub(crate) enum State {
 /// Identifies a process by its node and incarnation number. Each process start is a new incarnation, counted from 1
 /// across all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Process {
+pub struct Process {
     /// 0 if there is only one node, and for fibers outside the nodes.
-    pub(crate) node: u8,
-    pub(crate) incarnation: u64,
+    pub node: u8,
+    pub incarnation: u64,
 }
 
 /// One simulated thread.
@@ -133,12 +133,12 @@ pub(crate) enum Stop {
 type Timer = Reverse<(u64, u64, u32, u64)>;
 
 #[derive(Default)]
-pub(crate) struct Core {
+pub struct Core {
     seed: u64,
     pub(crate) trace: Trace,
     pub(crate) chooser: Chooser,
-    pub(crate) faults: Faults,
-    pub(crate) exemptions: Exemptions,
+    pub faults: Faults,
+    pub exemptions: Exemptions,
     pub(crate) threads: Vec<Thread>,
     /// The marks of code that runs outside any fiber.
     pub(crate) body_marks: ThreadMarks,
@@ -152,7 +152,7 @@ pub(crate) struct Core {
     pub(crate) chosen: Option<u32>,
     timers: BinaryHeap<Timer>,
     timer_count: u64,
-    pub(crate) now_ns: u64,
+    pub now_ns: u64,
     tick_ns: u64,
     pub(crate) points: u64,
     steps_max: u64,
@@ -167,7 +167,7 @@ pub(crate) struct Core {
     /// Whether a waiting writer blocks new readers.
     pub(crate) writers_first: bool,
     pub(crate) wall_start_us: u64,
-    pub(crate) wall_peak_us: u64,
+    pub wall_peak_us: u64,
     /// The sum of all forward wall-clock jumps.
     pub(crate) wall_jumps_us: u64,
     /// Lower bound on the database's expiry clock.
@@ -180,7 +180,7 @@ pub(crate) struct Core {
     /// The number of processes started.
     pub(crate) incarnations: u64,
     /// Each node's latest incarnation number, or 0 if it was never started.
-    pub(crate) started: Vec<u64>,
+    pub started: Vec<u64>,
     /// Set for each crashed node until its supervisor notices. The value is true for a power loss.
     pub(crate) crashed: Vec<Option<bool>>,
     /// Node names, starting with node 1. Empty if the nodes are unnamed.
@@ -559,7 +559,7 @@ impl Core {
     }
 
     /// Returns the wall-clock time on `node`, in microseconds.
-    pub(crate) fn wall_us(&self, node: u8) -> u64 {
+    pub fn wall_us(&self, node: u8) -> u64 {
         let clock = &self.faults.clocks[usize::from(node)];
         let elapsed = i128::from(clock.shows(self.now_ns) / 1000);
         let drift = elapsed * i128::from(self.faults.config.wall_drift_ppm) / 1_000_000;
@@ -631,7 +631,7 @@ impl Core {
     }
 
     /// Returns whether `node` has any live fibers.
-    pub(crate) fn is_alive(&self, node: u8) -> bool {
+    pub fn is_alive(&self, node: u8) -> bool {
         self.live_threads().any(|(_, thread)| thread.node == node)
     }
 

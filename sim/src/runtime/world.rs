@@ -54,16 +54,16 @@ mod current {
 }
 
 #[derive(Default)]
-pub(crate) struct World {
-    pub(crate) core: RefCell<Core>,
+pub struct World {
+    pub core: RefCell<Core>,
     /// One disk per node. A single-node program uses index 0.
-    pub(crate) disks: Vec<RefCell<DiskState>>,
+    pub disks: Vec<RefCell<DiskState>>,
     pub(crate) network: RefCell<Network>,
-    pub(crate) machines: RefCell<Machines>,
-    pub(crate) tcp: RefCell<Tcp>,
+    pub machines: RefCell<Machines>,
+    pub tcp: RefCell<Tcp>,
     pub(crate) archive: RefCell<ArchiveState>,
     pub(crate) violation: RefCell<Option<Violation>>,
-    pub(crate) observer: OnceCell<Observer>,
+    pub observer: OnceCell<Observer>,
     pub(crate) tasks: Tasks,
     pub(crate) interceptor: Cell<Option<Interceptor>>,
     pub(crate) slowdown: Cell<Slowdown>,
@@ -108,7 +108,7 @@ impl Crash {
 }
 
 /// The context from which an environment call is made.
-pub(crate) enum Caller {
+pub enum Caller {
     Outside,
     Body(Rc<World>),
     Dying,
@@ -138,7 +138,7 @@ pub(crate) fn was_called_from_outside() -> bool {
 
 /// Determines which context the caller is running in.
 #[inline]
-pub(crate) fn caller() -> Caller {
+pub fn caller() -> Caller {
     let mut must_abandon = false;
     let caller = current::WORLD.with(|world| match world.borrow().as_ref() {
         None => Caller::Outside,
@@ -286,12 +286,12 @@ impl World {
         &self.disks[usize::from(process.node)]
     }
 
-    pub(crate) fn seed(&self) -> u64 {
+    pub fn seed(&self) -> u64 {
         self.seed
     }
 
     /// Returns the running fiber, even while it is being killed.
-    pub(crate) fn running(&self) -> Option<u32> {
+    pub fn running(&self) -> Option<u32> {
         self.running.get()
     }
 
@@ -306,12 +306,12 @@ impl World {
     }
 
     #[inline]
-    pub(crate) fn planted(&self, name: &str) -> bool {
+    pub fn planted(&self, name: &str) -> bool {
         !self.planted.is_empty() && self.planted.iter().any(|planted| planted == name)
     }
 
     /// Records a violation, unless there already is one. Fibers stop at their next operation.
-    pub(crate) fn violate(&self, kind: &str, message: String) {
+    pub fn violate(&self, kind: &str, message: String) {
         let mut violation = self.violation.borrow_mut();
         let is_first = violation.is_none();
         let violation = violation.get_or_insert_with(|| Violation { kind: kind.to_owned(), message });

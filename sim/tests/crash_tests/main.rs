@@ -7,7 +7,10 @@ mod hermetic;
 mod histories;
 mod imitations;
 mod inputs;
+mod nodes;
+mod page;
 mod processes;
+mod programs;
 mod reach;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

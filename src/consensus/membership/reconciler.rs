@@ -10,8 +10,8 @@
 //! memberships.
 //!
 //! **Invariant:** target memberships never regress across a crash, because none are set until the node has applied the
-//! meta group's whole log. **No checker:** checkers cannot see the targets, and `sim/src/check/replicas.rs` only
-//! detects the effects of a stale one.
+//! meta group's whole log. **No checker:** checkers cannot see the targets, and `sim/workloads/src/check/replicas.rs`
+//! only detects the effects of a stale one.
 //!
 //! **Invariant:** the initial metadata is written only after all initial nodes have recovered in all groups. A
 //! recovering replica needs answers from every initial member, so none may be removed before then. Without metadata no

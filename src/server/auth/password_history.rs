@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a crash never hides a change of the password. The file is written before any users are saved, and in
 //! a cluster only after the other nodes have a changed password. A start that is interrupted earlier therefore finds
-//! the same change again. **Checked by** `sim/src/profile/node/audit/passwords.rs`.
+//! the same change again. **Checked by** `sim/workloads/src/profile/node/audit/passwords.rs`.
 
 use std::fmt;
 use std::io::ErrorKind;

@@ -5,7 +5,8 @@
 //! one order.
 //!
 //! **Invariant:** `PubSub` lists a client exactly where its session has subscribed. When the session ends, it leaves
-//! all channels. **Checked by** `subscribers_receive_messages_in_publish_order` and `sim/src/check/server/messages.rs`.
+//! all channels. **Checked by** `subscribers_receive_messages_in_publish_order` and
+//! `sim/workloads/src/check/server/messages.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Cost table rows for library operations that need no clock. The rows for LSM trees and `Replicated` are in
-//! `sim/tests/it/cost_table.rs`.
+//! `sim/workloads/tests/it/cost_table.rs`.
 
 use super::sheet::Sheet;
 use super::{COLUMNS, Meter, figures_path, scattered};

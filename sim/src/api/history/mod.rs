@@ -58,7 +58,8 @@
 //! ```
 #![expect(clippy::disallowed_types, reason = "tasks cannot take a simulated lock, and this one is never contended")]
 
-pub(crate) mod search;
+#[doc(hidden)]
+pub mod search;
 #[cfg(test)]
 mod tests;
 

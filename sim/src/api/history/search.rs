@@ -13,16 +13,16 @@ use aidb_engine::base::hash::Map;
 const CHANGES_MAX: usize = 3;
 
 /// An operation of a history. The times only have to be ordered like the events.
-pub(crate) struct Entry<'a, M: Model> {
-    pub(crate) op: &'a M::Op,
-    pub(crate) called: u64,
+pub struct Entry<'a, M: Model> {
+    pub op: &'a M::Op,
+    pub called: u64,
     /// When the reply arrived, and its contents. Without one, the operation takes effect at any later time, or never.
-    pub(crate) reply: Option<(u64, &'a M::Reply)>,
+    pub reply: Option<(u64, &'a M::Reply)>,
 }
 
 impl<M: Model> Entry<'_, M> {
     /// The key by which a history must be sorted, which puts the unanswered operations last.
-    pub(crate) fn order(&self) -> (u64, u64) {
+    pub fn order(&self) -> (u64, u64) {
         (self.returned(), self.called)
     }
 
@@ -31,7 +31,7 @@ impl<M: Model> Entry<'_, M> {
     }
 }
 
-pub(crate) enum Verdict<M> {
+pub enum Verdict<M> {
     Linearizable,
     Conflict(Conflict<M>),
     /// The search reached its limit.
@@ -39,13 +39,13 @@ pub(crate) enum Verdict<M> {
 }
 
 /// The end of the longest order that fits the model. Operations are given by their index in the history.
-pub(crate) struct Conflict<M> {
+pub struct Conflict<M> {
     /// The model's state at that point.
-    pub(crate) state: M,
+    pub state: M,
     /// The last operations that changed the state, in order.
     pub(crate) changes: Vec<usize>,
     /// The answered operations that are not part of the order, by the time of their replies.
-    pub(crate) remaining: Vec<usize>,
+    pub remaining: Vec<usize>,
 }
 
 /// A set of operations, by their index in the history.
@@ -95,7 +95,7 @@ struct Search<'a, M: Model> {
 /// Searches for an order of `history`, which must be sorted by [`Entry::order`], in at most `states_max` steps.
 ///
 /// An unanswered operation is left out unless `may_apply` accepts its index.
-pub(crate) fn linearize<M: Model>(
+pub fn linearize<M: Model>(
     initial: &M,
     history: &[Entry<'_, M>],
     may_apply: &dyn Fn(usize) -> bool,

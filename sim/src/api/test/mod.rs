@@ -15,8 +15,8 @@ mod search;
 pub(crate) use coverage::note_escape;
 pub use fuzz::fuzz;
 pub use input::InputTest;
-#[cfg(all(feature = "profiles", target_os = "linux"))]
-pub(crate) use nodes::run_until_done;
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
+pub use nodes::run_until_done;
 pub use nodes::{NodesTest, SimNode};
 
 use crate::report::page::{self, View};

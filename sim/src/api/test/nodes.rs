@@ -249,13 +249,8 @@ impl Progress {
 
 /// Runs `program` on `count` nodes until all are done, as [`NodesTest`] does. `seed` is the world's seed. Must be
 /// called outside the nodes.
-#[cfg(all(feature = "profiles", target_os = "linux"))]
-pub(crate) fn run_until_done(
-    env: &SimEnv,
-    seed: u64,
-    count: u8,
-    program: impl Fn(&SimNode) -> Result<(), String> + 'static,
-) {
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
+pub fn run_until_done(env: &SimEnv, seed: u64, count: u8, program: impl Fn(&SimNode) -> Result<(), String> + 'static) {
     let program: Program = Rc::new(program);
     run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, COMPLETION_TIMEOUT);
 }

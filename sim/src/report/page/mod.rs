@@ -3,7 +3,7 @@
 //! The page is self-contained. Events are stored as columnar JSON with interned strings, so that a run of 100,000
 //! events fits in a few megabytes. Application strings are only ever inserted as text, so a key cannot inject markup.
 
-pub(crate) mod nodes;
+pub mod nodes;
 
 use crate::{Event, Outcome, TraceEvent};
 use aidb_engine::base::hash::Map;

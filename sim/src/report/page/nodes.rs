@@ -78,7 +78,7 @@ fn cell(text: &str) -> String {
 }
 
 /// Renders a run as an HTML page. The run must have recorded its trace.
-pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
+pub fn page(title: &str, outcome: &Outcome) -> String {
     let mut events: Vec<&TraceEvent> =
         outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)).collect();
     let nodes = events.iter().filter_map(|event| split(event)).map(|(node, _)| node).max().unwrap_or(1);

@@ -253,8 +253,7 @@ impl DiskState {
     }
 
     /// Flips a bit in one of the files whose paths begin with `prefix`, if there is one.
-    #[cfg(feature = "profiles")]
-    pub(crate) fn rot_below(&mut self, prefix: &str, salt: u64) {
+    pub fn rot_below(&mut self, prefix: &str, salt: u64) {
         let mut files = self.all_paths();
         files.retain(|(path, inode)| path.starts_with(prefix) && self.durable_bytes(*inode) > 0);
         if !files.is_empty() {

@@ -131,8 +131,8 @@ impl SimDisk {
     }
 
     /// Sets whether other directories have taken the places of those that this disk holds. That ends with the process.
-    #[cfg(feature = "profiles")]
-    pub(crate) fn displace(&self, is_displaced: bool) {
+    #[doc(hidden)]
+    pub fn displace(&self, is_displaced: bool) {
         if let Ok(world) = live_world() {
             let displaced = if is_displaced { each(&self.held) } else { &[] };
             let paths = displaced.iter().map(|held| held.path.clone());

@@ -52,13 +52,15 @@ impl World {
 }
 
 impl SimEnv {
-    pub(crate) fn slow_engine_threads(&self, writes: u32, delay: Duration) {
+    #[doc(hidden)]
+    pub fn slow_engine_threads(&self, writes: u32, delay: Duration) {
         if let Caller::Fiber(world, _) = caller() {
             world.slowdown.update(|slowdown| Slowdown { writes, delay_ns: delay.as_nanos() as u64, ..slowdown });
         }
     }
 
-    pub(crate) fn deny_space_to_jobs(&self, lacks_space: bool) {
+    #[doc(hidden)]
+    pub fn deny_space_to_jobs(&self, lacks_space: bool) {
         if let Caller::Fiber(world, _) = caller() {
             world.slowdown.update(|slowdown| Slowdown { lacks_space, ..slowdown });
         }
@@ -66,7 +68,8 @@ impl SimEnv {
 
     /// Waits until a thread on `node` starts a write, sync or directory change, which is then delayed by `hold`. Returns
     /// false on timeout.
-    pub(crate) fn intercept_disk_write(&self, node: u8, timeout: Duration, hold: Duration) -> bool {
+    #[doc(hidden)]
+    pub fn intercept_disk_write(&self, node: u8, timeout: Duration, hold: Duration) -> bool {
         let Caller::Fiber(world, fiber) = caller() else { return false };
         world.interceptor.set(Some(Interceptor { fiber, node, hold_ns: hold.as_nanos() as u64 }));
         world.block_for(fiber, timeout.as_nanos() as u64, Reason::Sleep);

@@ -38,9 +38,9 @@ mod unsynced;
 
 pub(crate) use crash::failed_sync_evicts;
 pub(crate) use intercept::{Interceptor, Slowdown};
-pub(crate) use state::DiskState;
+pub use state::DiskState;
 pub use state::FileContent;
-pub(crate) use targeted_faults::DATA_DIR;
+pub use targeted_faults::DATA_DIR;
 pub use targeted_faults::{Harm, Spell};
 pub(crate) use unsynced::Unsynced;
 
@@ -311,7 +311,8 @@ impl SimDisk {
     }
 
     #[track_caller]
-    pub(crate) fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         self.change(Event::Remove, (dir, None), false, |disk| disk.remove_dir(&self.resolve(disk, dir)?)).map(drop)
     }
 

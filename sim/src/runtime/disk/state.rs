@@ -79,29 +79,29 @@ pub(super) enum Node {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DiskState {
+pub struct DiskState {
     pub(super) nodes: Vec<Node>,
-    pub(crate) seq: u64,
+    pub seq: u64,
     /// Counts power losses and failed syncs.
-    pub(crate) losses: u64,
-    pub(crate) has_failed_sync: bool,
+    pub losses: u64,
+    pub has_failed_sync: bool,
     used: u64,
     incarnation: u64,
     locks: BTreeMap<u32, u64>,
     unlinked: usize,
-    pub(crate) damage: Vec<Damage>,
+    pub damage: Vec<Damage>,
     /// Previous contents of recently synced sectors.
     pub(super) history: Option<VecDeque<(u32, u64, Vec<u8>)>>,
     /// See [`FaultConfig`](crate::FaultConfig).
     pub(crate) grows_in_order: bool,
     /// A directory that models a separate volume, and its free space in bytes.
-    pub(crate) quota: Option<(&'static str, u64)>,
+    pub quota: Option<(&'static str, u64)>,
     /// A top-level directory that models an unmounted share. While this is set, its paths resolve to `/mount-point`.
-    pub(crate) unmounted: Option<&'static str>,
+    pub unmounted: Option<&'static str>,
     /// A directory whose files cannot be removed.
-    pub(crate) undeletable: Option<&'static str>,
+    pub undeletable: Option<&'static str>,
     pub(super) process_dirs: super::held::ProcessDirs,
-    pub(crate) targeted_faults: super::targeted_faults::TargetedFaults,
+    pub targeted_faults: super::targeted_faults::TargetedFaults,
 }
 
 impl DiskState {
@@ -110,7 +110,7 @@ impl DiskState {
     }
 
     /// Returns the visible contents of the file at `path`, if it exists.
-    pub(crate) fn content(&self, path: &Path) -> Option<Vec<u8>> {
+    pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         match &self.nodes[self.find(path).ok()? as usize] {
             Node::File(file) => Some(file.cached.clone()),
             _ => None,
@@ -118,14 +118,14 @@ impl DiskState {
     }
 
     /// Returns how many times the file at `path` has been read in full, judging by the bytes read.
-    pub(crate) fn times_read(&self, path: &Path) -> Option<u64> {
+    pub fn times_read(&self, path: &Path) -> Option<u64> {
         let Node::File(file) = &self.nodes[self.find(path).ok()? as usize] else { return None };
         file.read_bytes.checked_div(file.cached.len() as u64)
     }
 
     /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`. Zeros do not count,
     /// because a ranged sync leaves preallocated space unsynced.
-    pub(crate) fn has_unsynced(&self, seq: u64, is_match: impl Fn(&str) -> bool) -> bool {
+    pub fn has_unsynced(&self, seq: u64, is_match: impl Fn(&str) -> bool) -> bool {
         let is_unsynced = |pending: &Pending| pending.seq <= seq && !pending.change.is_zero_fill();
         let is_dirty =
             |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.iter().any(is_unsynced));
@@ -133,7 +133,7 @@ impl DiskState {
     }
 
     /// Truncates and syncs a file, as an operator would.
-    pub(crate) fn cut_off(&mut self, path: &Path, bytes: u64) {
+    pub fn cut_off(&mut self, path: &Path, bytes: u64) {
         if let Ok(inode) = self.find(path) {
             self.truncate(inode, bytes);
             self.sync(inode, self.seq);
@@ -649,7 +649,7 @@ impl DiskState {
         found.map_or_else(|| format!("(removed file {inode})"), |(path, _)| path)
     }
 
-    pub(crate) fn files(&self) -> Vec<FileContent> {
+    pub fn files(&self) -> Vec<FileContent> {
         let mut files = Vec::new();
         for (path, inode) in self.all_paths() {
             if let Node::File(file) = &self.nodes[inode as usize] {

@@ -39,7 +39,7 @@ pub enum Spell {
 }
 
 /// The server's data directory.
-pub(crate) const DATA_DIR: &str = "/data/";
+pub const DATA_DIR: &str = "/data/";
 const SLOW_WRITE_NS: u64 = 4_000_000_000;
 
 /// Corruption injected into one file.
@@ -54,7 +54,7 @@ struct Corruption {
 
 /// The targeted faults on one disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TargetedFaults {
+pub struct TargetedFaults {
     corruptions: Vec<Corruption>,
     /// The active transient fault, and the simulated time at which it ends.
     transient: Option<(Spell, u64)>,
@@ -73,17 +73,17 @@ impl TargetedFaults {
         !self.corruptions.is_empty()
     }
 
-    pub(crate) fn has_failed_reads(&self) -> bool {
+    pub fn has_failed_reads(&self) -> bool {
         self.failed_reads_ns.is_some()
     }
 
     /// Returns whether a targeted or random fault has permanently corrupted any file.
-    pub(crate) fn has_lasting_damage(&self) -> bool {
+    pub fn has_lasting_damage(&self) -> bool {
         self.has_injected_corruption() || self.has_bad_sector
     }
 
     /// Returns the longest interval between two reads that failed or hit corruption in the same file.
-    pub(crate) fn watched_ns(&self) -> u64 {
+    pub fn watched_ns(&self) -> u64 {
         let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |read_ns| read_ns.end - read_ns.start);
         for first in &self.corruptions {
             for last in self.corruptions.iter().filter(|last| last.inode == first.inode) {
@@ -127,7 +127,7 @@ impl DiskState {
     }
 
     /// Returns whether corruption that was read before `time_ns` is still on disk.
-    pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
+    pub fn has_damage_known_at(&self, time_ns: u64) -> bool {
         let is_known =
             |corruption: &Corruption| corruption.read_ns.as_ref().is_some_and(|read_ns| read_ns.start < time_ns);
         let is_corrupted = |inode| {
@@ -137,7 +137,7 @@ impl DiskState {
     }
 
     /// Replaces a file's contents in the page cache only, creating any missing directories.
-    pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
+    pub fn put(&mut self, path: &str, bytes: &[u8]) {
         for (end, _) in path.match_indices('/').skip(1) {
             // Ignore the result: the directory may exist.
             let _ = self.make_dir(path[..end].as_ref());
@@ -147,14 +147,14 @@ impl DiskState {
     }
 
     /// Makes all files and directories durable.
-    pub(crate) fn sync_all(&mut self) {
+    pub fn sync_all(&mut self) {
         for inode in [ROOT].into_iter().chain(self.all_paths().into_iter().map(|(_, inode)| inode)) {
             self.sync(inode, self.seq);
         }
     }
 
     /// Repairs a corrupted file by durably restoring its `original` contents.
-    pub(crate) fn mend(&mut self, path: &str, original: &[u8]) {
+    pub fn mend(&mut self, path: &str, original: &[u8]) {
         let Ok(inode) = self.open(path.as_ref()) else { return };
         self.file_mut(inode).bad.clear();
         self.targeted_faults.corruptions.retain(|corruption| corruption.inode != inode);
@@ -163,13 +163,13 @@ impl DiskState {
     }
 
     /// Lists the paths of all files.
-    pub(crate) fn file_paths(&self) -> Vec<String> {
+    pub fn file_paths(&self) -> Vec<String> {
         let is_file = |(_, inode): &(String, u32)| matches!(self.nodes[*inode as usize], Node::File(_));
         self.all_paths().into_iter().filter(is_file).map(|(path, _)| path).collect()
     }
 
     /// Returns the total size of files whose paths match `is_match`, plus files that are deleted but still open.
-    pub(crate) fn bytes_of(&self, is_match: impl Fn(&str) -> bool) -> u64 {
+    pub fn bytes_of(&self, is_match: impl Fn(&str) -> bool) -> u64 {
         let mut others = BTreeMap::new();
         for (path, inode) in self.all_paths() {
             if let Node::File(file) = &self.nodes[inode as usize]
@@ -321,7 +321,7 @@ impl SimEnv {
             .collect()
     }
 
-    pub(crate) fn delayed_syncs(&self, node: u8) -> u64 {
+    pub fn delayed_syncs(&self, node: u8) -> u64 {
         world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
     }
 

@@ -14,7 +14,6 @@ static BALANCE: Cell<isize> = const { Cell::new(0) };
 }
 
 /// The system allocator with a per-thread byte count.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct CountingAllocator(());
 
@@ -64,8 +63,7 @@ pub(crate) fn freed_by(work: impl FnOnce()) -> u64 {
 
 /// Returns this thread's allocated minus freed bytes, which is 0 unless [`CountingAllocator`] is the global allocator.
 /// The trace is left out, so that recording it does not change a verdict.
-#[cfg(feature = "profiles")]
-pub(crate) fn heap_balance() -> isize {
+pub fn heap_balance() -> isize {
     match BALANCE.get() {
         0 => 0,
         balance => balance - super::world().core.borrow().trace.heap_bytes() as isize,

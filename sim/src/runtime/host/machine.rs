@@ -13,23 +13,23 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The node number for the machine that clients and operators run on.
-pub(crate) const OUTSIDE: u8 = 0;
+pub const OUTSIDE: u8 = 0;
 /// How long a DNS lookup takes.
 const DNS_LATENCY: Duration = Duration::from_micros(300);
 
 /// Per-machine state, which outlives the processes that run on it.
 #[derive(Default)]
-pub(crate) struct Machine {
+pub struct Machine {
     /// How many times the machine's IP address has changed.
-    pub(crate) moves: u8,
+    pub moves: u8,
     /// Whether the machine is powered on and responds to network traffic.
-    pub(crate) is_on: bool,
+    pub is_on: bool,
     /// The hostname does not resolve before this simulated time.
-    pub(crate) named_from_ns: u64,
+    pub named_from_ns: u64,
     /// Overrides for [`Env::limit`] on this machine.
-    pub(crate) limits: BTreeMap<&'static str, u64>,
+    pub limits: BTreeMap<&'static str, u64>,
     /// Whether the disk reports that most reads go to the device, so that a server prefetches them.
-    pub(crate) has_cold_reads: bool,
+    pub has_cold_reads: bool,
     /// The disk reports that it is full until this time, at the test's request.
     pub(crate) disk_full_until_ns: u64,
     /// Whether the test has requested that the next sync fail.
@@ -46,26 +46,26 @@ pub(crate) struct Machine {
     /// Whether a `Replicated` node or a server has run on this machine.
     pub(crate) has_runtime: bool,
     /// The heap size of the last process that was killed on this machine alone.
-    pub(crate) last_heap_bytes: u64,
+    pub last_heap_bytes: u64,
     /// The SIGTERM handler, if the process has installed one.
-    pub(crate) terminate: Option<Rc<dyn Fn()>>,
+    pub terminate: Option<Rc<dyn Fn()>>,
 }
 
 /// All machines, indexed by node number.
 #[derive(Default)]
-pub(crate) struct Machines {
+pub struct Machines {
     all: Vec<Machine>,
     /// The number of nodes that faults may choose from.
-    pub(crate) nodes: u8,
+    pub nodes: u8,
     /// Whether nodes use non-loopback addresses. Their traffic is then encrypted, so only message lengths are
     /// deterministic.
-    pub(crate) are_apart: bool,
+    pub are_apart: bool,
     /// Whether a logged error that no fault explains is a violation.
-    pub(crate) checks_logged_errors: bool,
+    pub checks_logged_errors: bool,
 }
 
 /// Returns a node's hostname.
-pub(crate) fn name_of(node: u8) -> String {
+pub fn name_of(node: u8) -> String {
     format!("db{node}")
 }
 
@@ -74,7 +74,7 @@ impl Machines {
         Machines { all: (0..=nodes).map(|_| Machine::default()).collect(), ..Machines::default() }
     }
 
-    pub(crate) fn get(&mut self, node: u8) -> &mut Machine {
+    pub fn get(&mut self, node: u8) -> &mut Machine {
         &mut self.all[usize::from(node)]
     }
 
@@ -87,7 +87,7 @@ impl Machines {
         }
     }
 
-    pub(crate) fn address(&self, node: u8) -> IpAddr {
+    pub fn address(&self, node: u8) -> IpAddr {
         let moves = self.all[usize::from(node)].moves;
         IpAddr::V4(if self.are_apart {
             Ipv4Addr::new(10, 0, moves, node)
@@ -97,7 +97,7 @@ impl Machines {
     }
 
     /// Returns the node that `ip` currently routes to from node `from`.
-    pub(crate) fn owner(&self, ip: IpAddr, from: u8) -> Option<u8> {
+    pub fn owner(&self, ip: IpAddr, from: u8) -> Option<u8> {
         if ip == Ipv4Addr::LOCALHOST || ip == Ipv4Addr::UNSPECIFIED {
             return Some(from);
         }

@@ -21,15 +21,12 @@ mod tcp;
 pub use fibers::Fibers;
 pub use heap::CountingAllocator;
 pub(crate) use heap::freed_by;
-#[cfg(feature = "profiles")]
-pub(crate) use heap::heap_balance;
+pub use heap::heap_balance;
 pub(crate) use machine::Machines;
-#[cfg(feature = "profiles")]
-pub(crate) use machine::{OUTSIDE, name_of};
+pub use machine::{OUTSIDE, name_of};
 pub use machine::{has_address, look_up, on_terminate};
 pub use task::{block_on, now_ns, sleep_until};
-#[cfg(feature = "profiles")]
-pub(crate) use tcp::SocketFilter;
+pub use tcp::SocketFilter;
 pub(crate) use tcp::Tcp;
 pub use tcp::{Listener, Stream};
 
@@ -47,12 +44,12 @@ thread_local! {
 }
 
 /// Returns the current simulation. Panics if called outside one.
-pub(crate) fn world() -> Rc<World> {
+pub fn world() -> Rc<World> {
     world::current().unwrap_or_else(|| panic!("{}", world::outside()))
 }
 
 /// Returns the process that the current fiber or tokio task belongs to, even while it is being killed.
-pub(crate) fn process(world: &World) -> Process {
+pub fn process(world: &World) -> Process {
     let core = world.core.borrow();
     let fiber_node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
     let node = world.tasks.node().unwrap_or(fiber_node);

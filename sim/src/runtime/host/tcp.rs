@@ -100,7 +100,7 @@ struct Backlog {
 
 /// The state of every socket in the simulation.
 #[derive(Default)]
-pub(crate) struct Tcp {
+pub struct Tcp {
     sockets: Vec<Socket>,
     /// The connecting ends of the links on which nodes forward their clients.
     forwarding_links: Vec<usize>,
@@ -110,23 +110,23 @@ pub(crate) struct Tcp {
     /// Counts reads and writes.
     transfers: u64,
     /// When each workload-requested partition heals, by sender and receiver.
-    pub(crate) cuts: BTreeMap<(u8, u8), u64>,
+    pub cuts: BTreeMap<(u8, u8), u64>,
     /// Maximum bytes accepted per write, if the workload sets a limit.
-    pub(crate) segment_bytes_max: Option<u32>,
+    pub segment_bytes_max: Option<u32>,
 }
 
 /// The open sockets of `node` that lead to `peer`, among those that have the given numbers or belong to a link that
 /// carries forwarded clients.
 #[derive(Clone)]
-pub(crate) struct SocketFilter {
-    pub(crate) numbers: std::ops::Range<usize>,
-    pub(crate) node: u8,
-    pub(crate) peer: u8,
+pub struct SocketFilter {
+    pub numbers: std::ops::Range<usize>,
+    pub node: u8,
+    pub peer: u8,
 }
 
 impl Tcp {
     /// Returns the number that the next socket gets.
-    pub(crate) fn next_socket(&self) -> usize {
+    pub fn next_socket(&self) -> usize {
         self.sockets.len()
     }
 
@@ -139,7 +139,7 @@ impl Tcp {
     }
 
     /// Delays whatever is sent to these sockets from now on.
-    pub(crate) fn delay_input(&mut self, filter: &SocketFilter, until_ns: u64) {
+    pub fn delay_input(&mut self, filter: &SocketFilter, until_ns: u64) {
         for socket in self.select(filter) {
             let socket = &mut self.sockets[socket];
             socket.last_arrival_ns = socket.last_arrival_ns.max(until_ns);
@@ -148,7 +148,7 @@ impl Tcp {
 
     /// Breaks the connections of these sockets, which lose their unread input. They notice at `at_ns`, and their peers
     /// at `peer_at_ns`.
-    pub(crate) fn sever(&mut self, filter: &SocketFilter, at_ns: u64, peer_at_ns: u64) {
+    pub fn sever(&mut self, filter: &SocketFilter, at_ns: u64, peer_at_ns: u64) {
         for socket in self.select(filter) {
             self.sockets[socket ^ 1].reset(peer_at_ns);
             let socket = &mut self.sockets[socket];

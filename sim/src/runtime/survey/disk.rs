@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 /// The kind of a mutating operation, which determines how it can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum DiskOp {
+pub enum DiskOp {
     /// A write or truncation.
     Write,
     /// A file or directory sync.
@@ -24,7 +24,7 @@ pub(crate) enum DiskOp {
 
 /// A mutating operation at which a fault can be injected.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct DiskPoint {
+pub struct DiskPoint {
     pub(crate) io: u64,
     pub(crate) process: Process,
     pub(crate) op: DiskOp,
@@ -36,15 +36,15 @@ pub(crate) struct DiskPoint {
 
 /// What a [`DiskSurvey`] has found.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Surveyed {
-    pub(crate) points: Vec<DiskPoint>,
+pub struct Surveyed {
+    pub points: Vec<DiskPoint>,
     /// How many messages or TCP segments the nodes sent each other while faults were on.
     pub(crate) frames: u64,
 }
 
 /// Collects the [`DiskPoint`]s of one run, and counts its frames.
 #[derive(Default)]
-pub(crate) struct DiskSurvey {
+pub struct DiskSurvey {
     first_fault: Option<DiskPoint>,
     /// The disk's sequence number at the first fault.
     fault_seq: u64,
@@ -54,7 +54,7 @@ pub(crate) struct DiskSurvey {
 impl DiskSurvey {
     /// Surveys the world that `run` creates. If that has a fault at `first_fault`, only later operations on the same
     /// disk are returned.
-    pub(crate) fn record<R>(first_fault: Option<DiskPoint>, run: impl FnOnce() -> R) -> (R, Surveyed) {
+    pub fn record<R>(first_fault: Option<DiskPoint>, run: impl FnOnce() -> R) -> (R, Surveyed) {
         let survey = Rc::new(RefCell::new(DiskSurvey { first_fault, ..DiskSurvey::default() }));
         REQUESTED.set(Surveys { disk: Some(Rc::clone(&survey)), holds: None });
         (run(), survey.take().found)

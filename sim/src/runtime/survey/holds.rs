@@ -20,22 +20,22 @@ const SWITCH_POINTS_MAX: u64 = 3;
 
 /// What a survey needs to know about the protocol under test.
 #[derive(Clone, Copy)]
-pub(crate) struct Protocol {
+pub struct Protocol {
     /// Names the state change that an event from `Env::observe` announces, if any.
-    pub(crate) state_change: fn(&dyn Any) -> Option<&'static str>,
+    pub state_change: fn(&dyn Any) -> Option<&'static str>,
     /// Returns a number that identifies the type of a frame between nodes.
-    pub(crate) frame_type: fn(&bytes::Bytes) -> u64,
+    pub frame_type: fn(&bytes::Bytes) -> u64,
 }
 
 /// A message or a thread that can be held until after the next state change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hold {
+pub struct Hold {
     /// A frame or a switch point.
-    pub(crate) at: At,
+    pub at: At,
     /// Equal for holds that are considered equivalent.
     pub(crate) class: u64,
     pub(crate) start_ns: u64,
-    pub(crate) change_ns: u64,
+    pub change_ns: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -53,7 +53,7 @@ struct Visit {
 }
 
 /// Collects the [`Hold`]s of one run.
-pub(crate) struct HoldSurvey {
+pub struct HoldSurvey {
     protocol: Protocol,
     /// Indexed by fiber.
     positions: Vec<ThreadPosition>,
@@ -64,7 +64,7 @@ pub(crate) struct HoldSurvey {
 
 impl HoldSurvey {
     /// Surveys the world that `run` creates.
-    pub(crate) fn record<R>(protocol: Protocol, run: impl FnOnce() -> R) -> (R, Vec<Hold>) {
+    pub fn record<R>(protocol: Protocol, run: impl FnOnce() -> R) -> (R, Vec<Hold>) {
         let survey = HoldSurvey { protocol, positions: Vec::new(), visits: Map::default(), holds: Vec::new() };
         let survey = Rc::new(RefCell::new(survey));
         REQUESTED.set(Surveys { disk: None, holds: Some(Rc::clone(&survey)) });

@@ -7,10 +7,9 @@
 mod disk;
 mod holds;
 
-pub(crate) use disk::{DiskOp, DiskPoint, DiskSurvey, Surveyed};
-#[cfg(feature = "profiles")]
-pub(crate) use holds::Protocol;
-pub(crate) use holds::{Hold, HoldSurvey};
+pub use disk::{DiskOp, DiskPoint, DiskSurvey, Surveyed};
+pub use holds::Protocol;
+pub use holds::{Hold, HoldSurvey};
 
 use crate::base::trace::mix;
 use aidb_engine::base::hash::hash64;

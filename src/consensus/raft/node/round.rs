@@ -6,7 +6,7 @@
 //! - While a frame waits for space, the worker does nothing else.
 //!
 //! **Tripped by** `raft_ack_before_sync`. **Checked by** `full_disks_cost_writes_and_nothing_else` and
-//! `sim/src/check/promise.rs`.
+//! `sim/workloads/src/check/promise.rs`.
 
 use super::large_entries::ticks_to_write;
 use super::worker::{PendingFrame, WorkerState};

@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** a renewal is acknowledged only after a majority has confirmed the leader, so no newer leader can have
 //! started before it. **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and
-//! `sim/src/check/replicated.rs`.
+//! `sim/workloads/src/check/replicated.rs`.
 
 use crate::replicated::knobs;
 use std::collections::VecDeque;

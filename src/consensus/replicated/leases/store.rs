@@ -5,7 +5,7 @@
 //! ID is the fencing token.
 //!
 //! **Invariant:** a lease's queue entry is removed last, in the same batch as the lease, so the next holder sees none
-//! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
+//! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/workloads/src/check/replicated.rs`.
 
 use crate::replicated::knobs;
 use aidb_engine::env::knob::CurrentEnv;

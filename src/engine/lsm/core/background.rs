@@ -7,7 +7,7 @@
 //! with exponential backoff.
 //!
 //! **Invariant:** no thread waits for one that has exited. A thread that panics poisons the engine, and its waiters get
-//! an error. **Checked by** `write_errors_identify_panicked_thread` and `sim/src/check/quiescence.rs`.
+//! an error. **Checked by** `write_errors_identify_panicked_thread` and `sim/workloads/src/check/quiescence.rs`.
 
 use super::compaction::Compactor;
 use super::flusher::Flusher;

@@ -22,7 +22,7 @@
 //!
 //! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them
 //! in one edit. **Checked by** `writes_resume_after_space_is_freed` and
-//! `sim/src/check/durability.rs`.
+//! `sim/workloads/src/check/durability.rs`.
 //!
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 

@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** a single bad read never flags a file. The range is first evicted from the page cache and read again
 //! from the device. **Checked by** `cluster_wide_faults_expose_planted_bugs` and
-//! `sim/src/profile/node/fault_scenarios.rs`.
+//! `sim/workloads/src/profile/node/fault_scenarios.rs`.
 
 use super::device_watch::DeviceWatch;
 use super::file_names::FileType;

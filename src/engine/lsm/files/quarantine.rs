@@ -2,7 +2,7 @@
 //! copy has replaced them.
 //!
 //! **Invariant:** a database that a crash left partially moved cannot be opened, because the MANIFEST is moved first
-//! and `CURRENT` last. **Checked by** `sim/tests/it/operator_scenarios.rs`.
+//! and `CURRENT` last. **Checked by** `sim/workloads/tests/it/operator_scenarios.rs`.
 //!
 //! A quarantined database that turns out to be usable is [restored](SetAside::bring_back). An empty marker file in its
 //! directory makes this crash-safe: `CHOSEN` while its replacement is being deleted, then `RETURNING` while its files

@@ -20,7 +20,7 @@
 //! - A collection number is allocated only after a higher bound has been stored, so numbers are unique.
 //!
 //! **Tripped by** `cmd_count_outside_stripe` and `cmd_id_before_mark`. **Checked by** `stores_agree`,
-//! `a_failed_commit_changes_nothing_and_retracts_its_replies` and `sim/src/check/quiescence.rs`.
+//! `a_failed_commit_changes_nothing_and_retracts_its_replies` and `sim/workloads/src/check/quiescence.rs`.
 //!
 //! **Commands run concurrently but are serializable.** Each rule that ensures this is an invariant of one module:
 //!

@@ -6,7 +6,7 @@
 //! **Invariant:** a resync starts only after a delayed second read confirms the corruption. Corrupt data is kept until
 //! the resync has replaced it. If there is no room for both, it is deleted once the master has started sending and has
 //! reported no corruption of its own. **Checked by** `a_replica_replaces_corrupt_files_by_a_full_resync` and
-//! `sim/src/profile/node/fault_scenarios.rs`.
+//! `sim/workloads/src/profile/node/fault_scenarios.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -14,7 +14,7 @@
 //! that they leave: an ID file of the disk engine, or an RDB file with another fingerprint.
 //!
 //! **Invariant:** the record names a file before that gets a write which the previous one lacks. **Tripped by**
-//! `server_trusts_its_settings`. **Checked by** `sim/src/profile/node/audit/forgotten_settings.rs`.
+//! `server_trusts_its_settings`. **Checked by** `sim/workloads/src/profile/node/audit/forgotten_settings.rs`.
 //!
 //! **Limits:** a server must be able to start on a full or read-only disk, so a failed update is only retried.
 

@@ -10,7 +10,7 @@
 //! - The term lock is acquired after the key and layout locks, and is held during the write.
 //!
 //! **Checked by** `load_writes_nothing_for_a_later_leader`, `the_latest_directive_wins` and
-//! `sim/src/check/quiescence.rs`.
+//! `sim/workloads/src/check/quiescence.rs`.
 
 use super::followed::{Followed, last_order};
 use super::propagator::Propagator;

@@ -5,7 +5,7 @@
 //! command.
 //!
 //! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
-//! **Checked by** `sorted_sets_match_a_model` and `sim/src/check/server/laws.rs`.
+//! **Checked by** `sorted_sets_match_a_model` and `sim/workloads/src/check/server/laws.rs`.
 
 use super::format;
 use super::long::is_in_run;

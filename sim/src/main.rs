@@ -1,5 +1,0 @@
-//! `sim`: runs AiDb under simulated crashes and disk faults; see `sim --help`.
-
-fn main() -> std::process::ExitCode {
-    aidb_sim::cli::main()
-}
