@@ -47,7 +47,7 @@ class Binary:
 
     def group_of(self, is_ignored: bool, reason: str) -> str:
         if not is_ignored:
-            return self.area()
+            return "framework" if self.package == ROOT / "sim" else self.area()
         for pattern, group in GROUPS_BY_REASON.items():
             if re.match(pattern, reason):
                 return group

@@ -100,7 +100,7 @@ enum Side {
 fn with_switches(source: &[u8], mutants: &[&Mutant]) -> Vec<u8> {
     let mut insertions = Vec::new();
     for Mutant { number, place } in mutants {
-        let library = if place.file.starts_with("src/bin/") { "aidb" } else { "crate" };
+        let library = if place.file.starts_with("src/server/bin/") { "aikv" } else { "crate" };
         let is_on = format!("{library}::mutant::is_on({number})");
         let (before, after) = match place.change {
             Change::NeverTrue => ("(".to_owned(), format!(") && !{is_on}")),

@@ -15,8 +15,8 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
-/// The directories of the crates below `aidb`.
-const CRATES: [&str; 4] = ["src/consensus", "src/redis", "src/engine", "src/backends"];
+/// The directories of the crates below `aidb` and `aikv`.
+const CRATES: [&str; 3] = ["src/consensus", "src/redis", "src/engine"];
 
 /// The modules that the simulator is mainly responsible for.
 const CORE: [&str; 7] = [
@@ -31,9 +31,9 @@ const CORE: [&str; 7] = [
 
 /// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
 /// checkers.
-const SKIPPED_MODULES: [&str; 16] = [
-    "src/bin/aidb/commit",
-    "src/bin/aikv/commit",
+const SKIPPED_MODULES: [&str; 17] = [
+    "src/server/bin/aidb/commit",
+    "src/server/bin/aikv/commit",
     "src/engine/base/test_scale",
     "src/redis/command/db/batch/observed",
     "src/engine/env/condvar",
@@ -48,6 +48,7 @@ const SKIPPED_MODULES: [&str; 16] = [
     "src/engine/precompiled",
     "src/consensus/runtime/descriptors",
     "src/consensus/runtime/system",
+    "src/server/simulated",
 ];
 
 /// The functions through which the product talks to the simulator. Mutating these calls would change the checker, not
@@ -134,8 +135,8 @@ pub fn is_core(path: &str) -> bool {
 
 /// Returns the mutation sites of the libraries, the server and the binaries, in a fixed order.
 pub fn find_sites(root: &Path) -> Result<Vec<Site>> {
-    let libraries = CRATES.iter().chain(&["src"]).map(|dir| (*dir, "lib.rs"));
-    let binaries = ["src/bin/aidb", "src/bin/aikv"].map(|dir| (dir, "main.rs"));
+    let libraries = CRATES.iter().chain(&["src", "src/server"]).map(|dir| (*dir, "lib.rs"));
+    let binaries = ["src/server/bin/aidb", "src/server/bin/aikv"].map(|dir| (dir, "main.rs"));
 
     // Each entry is a file to scan and the directory that holds its submodules.
     let mut files =
