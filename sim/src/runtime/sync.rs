@@ -250,6 +250,24 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     }
 }
 
+/// Like `MutexGuard::unlocked`, which aborts the real process if a crash kills the fiber while it takes the lock back.
+fn unlocked<T>(guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, wait: impl FnOnce()) {
+    struct Relock<'a>(&'a Lock);
+
+    impl Drop for Relock<'_> {
+        fn drop(&mut self) {
+            self.0.lock(Mode::Mutex);
+        }
+    }
+
+    #[expect(unsafe_code, reason = "unlocks the mutex behind a guard")]
+    // SAFETY: the guard is borrowed until the lock is held again, or until the whole simulated process is dying.
+    let SimRawMutex(lock) = unsafe { lock_api::MutexGuard::mutex(guard).raw() };
+    lock.unlock(Mode::Mutex);
+    let _relock = Relock(lock);
+    wait();
+}
+
 /// A simulated condition variable. Some seeds inject spurious wakeups.
 #[derive(Debug, Default)]
 pub struct SimCondvar {
@@ -282,7 +300,7 @@ impl SimCondvar {
             spurious.is_some_and(|spurious| timeout_ns.is_none_or(|timeout| spurious < timeout))
         };
 
-        lock_api::MutexGuard::unlocked(guard, || {
+        unlocked(guard, || {
             while world.core.borrow().threads[me as usize].queued.is_some() {
                 world.block(me, Reason::Condvar { condvar });
             }

@@ -15,7 +15,7 @@ pub(crate) fn sim(dir: &Path, arguments: &[&str]) -> (Output, String) {
 fn usage_errors_suggest_a_fix() {
     let dir = tempfile::tempdir().unwrap();
     for (arguments, hint) in [
-        (&["run", "--seed", "1", "--profile", "raft"][..], "available: engine"),
+        (&["run", "--seed", "1", "--profile", "nothing"][..], "available: engine"),
         (&["run", "--seed", "1", "--planted", "nothing"], "available: aof_"),
         (&["swarm", "--seeds", "5..5"], "must be larger"),
         (&["swarm", "--seeds", "x"], "0..2000"),

@@ -29,7 +29,7 @@
 use crate::command::model::format::key_hash;
 use crate::command::model::slot::SLOTS;
 use aidb_engine::base::prefetch::prefetch;
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
+use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -359,7 +359,10 @@ impl<E: Env> LockTable<E> {
             }
             woken = queue.woken_task();
 
-            if !MutexGuard::<E, _>::unlocked(&mut queue, &mut *keeps_waiting) {
+            drop(queue);
+            let is_waiting = keeps_waiting();
+            queue = self.queue.lock();
+            if !is_waiting {
                 self.remove(&mut queue, id);
                 return false;
             }
