@@ -51,8 +51,8 @@ fn planted_bugs_are_found() {
 #[test]
 fn typed_maps_pass_with_every_codec() {
     for codec in ["Plain", "Json", "Postcard"] {
-        let settings = |seed| Profile::Engine.case(seed, &Default::default()).workload.lines().swap_remove(0);
-        let mut seeds = (0..600).filter(|seed| settings(*seed).contains(&format!("\"codec\":\"{codec}\"")));
+        let workload = |seed| serde_json::json!(Profile::Engine.case(seed, &Default::default()).workload);
+        let mut seeds = (0..600).filter(|seed| workload(*seed)["settings"]["map"]["codec"] == codec);
         // Injected corruption can end a run before its first recovery.
         assert!(seeds.any(|seed| campaign::check(Profile::Engine, seed..seed + 1).recoveries > 1), "{codec}");
     }
