@@ -25,6 +25,7 @@ const EXCLUDED_CALLS: &[(&str, &str)] = &[
         "these builder methods only set options, which the workloads set directly",
     ),
     ("is_sound", "it summarizes a report, whose problems the workloads check one by one"),
+    ("repair_dir encode_prefix encode_prefixes between_prefixes", "`aidb` does not export these functions"),
     ("scrub_status", "the server calls it for `INFO`"),
 ];
 

@@ -8,6 +8,9 @@ const UNDECLARED: &[&str] = &[
     // Not thresholds: workloads set these to play an older release, and to shrink the Raft log's segments.
     "cluster_version",
     "raft.segment_divisor",
+    // The store's limits belong to the commands, and the `node` profile lowers them.
+    "cmd.long_scan_entries",
+    "cmd.uncached_scan_bytes",
 ];
 
 fn read_sources(dir: &Path, sources: &mut Vec<String>) {

@@ -406,8 +406,7 @@ impl<E: Env> CommandLog<E> {
     /// Names what was lost. Appends then fail until the log is rewritten, which requires the directory.
     pub fn check_files(&self) -> Result<()> {
         self.check_current()?;
-        // A rewrite that holds the lock is about to replace the earlier files.
-        let Some(manifest) = self.manifest.try_lock() else { return Ok(()) };
+        let manifest = self.manifest.lock();
         let is_new = self.writer.lock().file.path().as_os_str().as_encoded_bytes().ends_with(TEMP_SUFFIX.as_bytes());
         match if is_new { None } else { self.lost_file(&manifest) } {
             Some(path) => Err(self.writer.lock().stop(Error::io("write", &path, deleted_error(&path)))),

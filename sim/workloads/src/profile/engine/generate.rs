@@ -425,7 +425,6 @@ pub(super) fn options(combination: &Combination) -> EngineOptions {
         manifest_bytes_max: combination.get("manifest_bytes_max"),
         background_threads: combination.get("background_threads") as usize,
         wal_bytes_max: combination.get("wal_bytes_max"),
-        memtable: combination.get("memtable") as u8,
         cold: combination.get("cold") as u8,
         background_bytes_per_second: combination.get("background_bytes_per_second"),
         tiered: combination.get("tiered") as u8,

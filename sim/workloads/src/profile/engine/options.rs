@@ -29,8 +29,6 @@ pub struct EngineOptions {
     pub wal_bytes_max: u64,
     /// The memtable size for a second keyspace that mirrors every write, or 0 to disable it.
     pub twin_memtable_bytes: usize,
-    /// 0 for a skip list, 1 for wide nodes.
-    pub memtable: u8,
     /// Whether to install a compaction filter that removes some values.
     pub filter: bool,
     /// 0 disables the cold directory. Otherwise, each open uses a different number of cold levels.
@@ -149,7 +147,6 @@ impl EngineOptions {
             option(|options| options.memtable_bytes = 64 << 10),
             option(|options| options.wal_segment_bytes = 64 << 10),
             option(|options| options.l0_stall_files = options.l0_compaction_files + 20),
-            option(|options| options.memtable = 0),
             option(|options| options.filter = false),
             option(|options| options.cold = 0),
             option(|options| options.listener = false),

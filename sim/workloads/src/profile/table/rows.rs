@@ -59,7 +59,6 @@ pub(in crate::profile) const ENGINE_OPTIONS: &[Row] = &[
     ("manifest_bytes_max", &[1 << 10, 4 << 10, 1 << 20]),
     ("background_threads", &[1, 1, 2]),
     ("wal_bytes_max", &[16 << 10, 1 << 30]),
-    ("memtable", &[0, 1, 1, 1, 1, 1, 1, 1, 1, 1]),
     ("cold", &[0, 0, 1, 2]),
     ("background_bytes_per_second", &[0, 0, 0, 64 << 10, 1 << 20]),
     ("tiered", &[0, 0, 0, 1, 2]),

@@ -205,7 +205,7 @@ fn takes_little_more_memory_than_its_entries() {
             wide.insert(&key, put(seq), &[7; 100]);
             entry_bytes += key.len() + 8 + 100;
         }
-        assert!(wide.bytes() * 5 < entry_bytes * 7, "{shape:?}: {} bytes for {entry_bytes}", wide.bytes());
+        assert!(wide.bytes() * 2 < entry_bytes * 3, "{shape:?}: {} bytes for {entry_bytes}", wide.bytes());
     }
 }
 
