@@ -269,7 +269,8 @@ impl ServerModel {
 
         // A failed sync may have dropped the bytes, so verify half of these cases by cutting the power.
         let may_have_failed_sync = is_exempt(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
-        let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
+        // The end marker holds no commits, and its length is never synced.
+        let is_log = |path: &str| path.contains("/wal/") && !path.contains("/END-") || path.ends_with(".incr.aof");
         let seems_unsynced =
             disk(place.node, |disk| disk.losses != losses_at_start || disk.has_unsynced(disk_seq, is_log));
         if may_have_failed_sync || seems_unsynced {
