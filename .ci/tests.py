@@ -25,7 +25,6 @@ GROUPS_BY_REASON = {
     "needs valgrind": "instructions",
     "needs an optimized binary": "release-memory",
     "needs root and loop devices": "file-systems",
-    "needs RELEASED_EXAMPLE": "released-example",
     "minutes.*kept-cases": "kept-cases",
 }
 

@@ -4,7 +4,7 @@
 use aidb_engine::base::checksum::crc32;
 use aidb_engine::log::test_env::TestEnv;
 use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
-use aidb_redis::replication::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
+use aidb_redis::psync::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
 use arbitrary::{Arbitrary, Unstructured};
 use std::path::Path;
 use std::sync::Arc;

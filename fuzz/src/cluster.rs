@@ -1,14 +1,14 @@
 //! Cluster log records, entry writes and messages: decoded data round-trips.
 
-use aidb_consensus::cluster::bus::format::{
+use aidb_consensus::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
+use aidb_consensus::cluster::frames::format::{
     Greeting, Hello, PassedClient, Status, decode_ask, decode_part_head, decode_published, decode_shard_published,
     encode_ask, encode_published, encode_shard_published, is_intact,
 };
-use aidb_consensus::cluster::bus::gossip::format::{Credentials, Gossip};
-use aidb_consensus::cluster::bus::request::format::{
+use aidb_consensus::cluster::frames::gossip::format::{Credentials, Gossip};
+use aidb_consensus::cluster::frames::request::format::{
     KeysReply, Outcome, decode_request, decode_together, encode_request,
 };
-use aidb_consensus::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
 use aidb_consensus::cluster::metadata;
 use aidb_consensus::cluster::metadata::format::{decode_users, encode_users};
 use aidb_consensus::cluster::metadata::{Seen, plan};
@@ -95,7 +95,7 @@ pub fn message(input: &[u8]) {
         && len == body.len()
         && is_intact(head, body)
     {
-        assert_eq!(aidb_consensus::cluster::bus::format::part_head(kind, part, body), *head);
+        assert_eq!(aidb_consensus::cluster::frames::format::part_head(kind, part, body), *head);
     }
 }
 

@@ -20,7 +20,7 @@ pub fn config(input: &[u8]) {
     let arguments: Vec<String> = text.lines().map(str::to_owned).collect();
     let with_file = [vec!["--config".to_owned(), "aikv.toml".to_owned()], arguments.clone()].concat();
     for arguments in [arguments, with_file] {
-        match parse(&env, &arguments) {
+        match parse(&env, &arguments, &[]) {
             Ok(Invocation::Run(config)) => survives_another_round(&config),
             Ok(Invocation::Print(text)) => assert!(text.ends_with('\n')),
             Err(message) => assert!(!message.is_empty()),

@@ -11,7 +11,7 @@ use aidb_redis::command::replica::{StreamApplier, Target};
 use aidb_redis::command::{Context, Databases, MemoryStore, Plan, find_command};
 use aidb_redis::persistence::rdb::module::{Field, ModuleId};
 use aidb_redis::persistence::rdb::{end_payload, read_libraries};
-use aidb_redis::replication::{AnnotatedPosition, Annotation, ReplicationId};
+use aidb_redis::psync::{AnnotatedPosition, Annotation, ReplicationId};
 use aidb_redis::resp::{Encoder, Protocol};
 use std::sync::{Arc, LazyLock};
 
@@ -51,7 +51,7 @@ fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
     plan.add(spec, args);
     loop {
         let mut batch = databases.begin(&mut plan, Context { now_ms, seed: now_ms });
-        if batch.execute(0, run, spec, args, &mut out) != Executed::Unlocked {
+        if !matches!(batch.execute(0, run, spec, args, &mut out), Executed::Stopped(_)) {
             assert!(batch.commit().is_ok(), "an in-memory commit failed");
             assert!(out.bytes().ends_with(b"\r\n"), "{} has no reply", spec.name);
             return !out.bytes().starts_with(b"-");

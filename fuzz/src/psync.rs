@@ -1,7 +1,7 @@
 //! The replica handshake: however the master's reply is split, it yields a result, an error or a request for more
 //! input.
 
-use aidb_redis::replication::psync::{Greeting, Handshake, Outcome};
+use aidb_redis::psync::handshake::{Greeting, Handshake, Outcome};
 
 const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 

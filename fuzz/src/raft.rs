@@ -31,7 +31,7 @@ impl Net for Sent {
 fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let net = Arc::new(Sent::default());
-    cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net, aidb_redis::command::need_of_key)
+    cluster::Node::open(env.clone(), Path::new("/node"), options, (1, 0), CONFIG, net, aidb_redis::command::need_of_key)
         .expect("a new node")
 }
 
@@ -114,7 +114,8 @@ pub fn node(input: &[u8]) {
     let dir = Path::new("/raft");
     let sent = Arc::new(Sent::default());
     let owner = open_store(&env);
-    let node = Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()]).expect("a new node");
+    let node =
+        Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()], 0, None).expect("a new node");
     let deliver = |message: &Message| {
         let mut bytes = Vec::new();
         put_message(&mut bytes, GROUP, message);

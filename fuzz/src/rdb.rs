@@ -80,7 +80,7 @@ fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
     // The writer would merge two unnamed consumers, but never sees them because the database rejects the second.
     .filter(|_| !has_it_twice)?;
     let mut again = Vec::new();
-    let mut body = Body::of_payload(&mut again, Shape { kind, len, first_expiry });
+    let mut body = Body::of_payload(&mut again, Shape { kind, len, first_expiry }, true);
     let read = read_payload(payload, &mut |piece| {
         body.piece(&mut again, piece);
         Ok(())

@@ -4,7 +4,7 @@ use aidb_engine::base::hash::hash64;
 use aidb_redis::command::db::format::{Layout, decode_counts, encode_counts};
 use aidb_redis::command::format::{Header, parse_expiry_key, parse_record_key, put_expiry_key, put_record_key};
 use aidb_redis::command::repair::format as repair_format;
-use aidb_redis::replication::{History, StreamPosition};
+use aidb_redis::psync::{History, StreamPosition};
 use aidb_redis::repository::saved_history::format as saved_history_format;
 
 /// Decodes `input` as each kind of record.

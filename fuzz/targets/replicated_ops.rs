@@ -6,4 +6,6 @@ mod simulated;
 
 use aidb_workloads::profile::Profile;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&Profile::Replicated.fuzzed_case(input, &Default::default())));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(
+    &Profile::Replicated.fuzzed_case(input, &Default::default())
+));

@@ -8,6 +8,6 @@
 
 pub mod command;
 pub mod persistence;
-pub mod replication;
+pub mod psync;
 pub mod repository;
 pub mod resp;

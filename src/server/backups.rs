@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::auth::Users;
 use crate::clients::Clients;
 use crate::clients::snapshot_hold::ExportHold;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::external::keys;
 use crate::config::schedule::{Schedule, retention};
 use crate::config::setting;
@@ -395,12 +395,16 @@ impl Backups {
         let last_number = last.map_or(0, |last| last.number);
         let mut retries = 0;
         let CreatedBackup { manifest, damaged_pieces } = loop {
-            let context = BackupContext { settings: config.recorded(), last_number };
             let source = self.source(&repository)?;
             let hold = self.clients.hold_export();
             let is_abandoned = move || hold.cancelled.is_set();
-            let stops = Box::new(is_stopping.clone());
-            match repository.create_unless_abandoned(source, context, stops, Box::new(is_abandoned.clone())) {
+            let context = BackupContext {
+                settings: config.recorded(),
+                last_number,
+                is_cancelled: Some(Box::new(is_stopping.clone())),
+                is_abandoned: Some(Box::new(is_abandoned.clone())),
+            };
+            match repository.create(source, context) {
                 Ok(created) => break created,
                 Err(_) if is_abandoned() => return Err(ExportHold::CANCELLED.into()),
                 Err(error) if retries < RETRIES_MAX && is_discardable(&error) && self.remove_unused_corruption() => {

@@ -53,7 +53,7 @@ impl Config {
     /// # Errors
     /// A setting is unknown or invalid, or the file cannot be read. `--help` and `--version` return their text here.
     pub fn from_args(arguments: impl IntoIterator<Item = impl Into<String>>) -> Result<Config, AikvError> {
-        match parse(&HostEnv, &Vec::from_iter(arguments.into_iter().map(Into::into))) {
+        match parse(&HostEnv, &Vec::from_iter(arguments.into_iter().map(Into::into)), &[]) {
             Ok(Invocation::Run(config)) => Ok(*config),
             Ok(Invocation::Print(text)) | Err(text) => Err(AikvError::Config(text)),
         }
@@ -69,20 +69,11 @@ pub enum Invocation {
     Print(String),
 }
 
-/// Parses the command line, excluding the program name, and reads the configuration file if one is given.
+/// Parses the command line, excluding the program name, and applies the configuration file and the `variables`.
 ///
 /// # Errors
 /// Fails if a flag, value or configuration line is invalid. The message identifies it and suggests a fix.
-pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String> {
-    parse_with_variables(env, arguments, &[])
-}
-
-/// Like [`parse`], but also applies environment variables.
-pub fn parse_with_variables<E: Env>(
-    env: &E,
-    arguments: &[String],
-    variables: &[(OsString, OsString)],
-) -> Result<Invocation, String> {
+pub fn parse<E: Env>(env: &E, arguments: &[String], variables: &[(OsString, OsString)]) -> Result<Invocation, String> {
     let (is_like_redis, arguments) = strip_program_name(env, arguments);
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let (reads_stdin, arguments) = strip_stdin(arguments);
@@ -143,7 +134,6 @@ pub fn parse_with_variables<E: Env>(
     config.read_variables(variables, |parameter| flagged().any(|flag| flag.name == parameter.name))?;
     apply(env, &mut config, &flags)?;
     config.read_defaults(variables)?;
-    config.resolve_empty_file(env, is_like_redis);
     config.sources.parsed_engine = Some(config.engine);
     config.validate()?;
     if is_streamed && crate::os::daemon::starts_in_background(&config) {
@@ -327,7 +317,7 @@ mod tests {
 
     fn parsed(line: &[&str]) -> Result<Config, String> {
         let arguments: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
-        match parse(&StdEnv, &arguments)? {
+        match parse(&StdEnv, &arguments, &[])? {
             Invocation::Run(config) => Ok(*config),
             Invocation::Print(text) => Err(text),
         }
@@ -393,9 +383,7 @@ mod tests {
 
         for flag in ["--config", "--include"] {
             let arguments = [flag, &path, "--port", "2"].map(str::to_owned);
-            let Ok(Invocation::Run(config)) = parse_with_variables(&StdEnv, &arguments, &variables) else {
-                panic!("{flag}")
-            };
+            let Ok(Invocation::Run(config)) = parse(&StdEnv, &arguments, &variables) else { panic!("{flag}") };
             assert_eq!((config.maxclients, config.port, config.timeout_seconds, config.databases), (1, 2, 3, 9));
             assert!(config.warnings().is_empty());
         }

@@ -54,8 +54,8 @@ mod auth;
 mod backups;
 #[doc(hidden)]
 pub mod clients;
-#[cfg_attr(not(target_os = "linux"), path = "cluster/unsupported.rs")]
-mod cluster;
+#[cfg_attr(not(target_os = "linux"), path = "clustering/unsupported.rs")]
+mod clustering;
 mod commands;
 #[doc(hidden)]
 pub mod config;
@@ -123,9 +123,9 @@ use clients::notify::Notifier;
 use clients::pause::Pause;
 use clients::pubsub::PubSub;
 use clients::tracking::Tracking;
-use cluster::Cluster;
-use cluster::idle::Idle;
-use cluster::view::Parts;
+use clustering::Cluster;
+use clustering::idle::Idle;
+use clustering::view::Parts;
 use commands::COMMANDS;
 use config::ineffective::{IneffectiveSetting, ineffective_settings};
 use config::parameters::Parameter;
@@ -329,7 +329,7 @@ impl Server {
     fn open_at(config: Config, addresses: Vec<SocketAddr>, stopping: Arc<Latch>) -> Result<Arc<Server>, ServerError> {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         storage::budget::prepare_recovery(&config);
-        cluster::data_dir_check::check(&config)?;
+        clustering::data_dir_check::check(&config)?;
         let dataset = Arc::new(Dataset::open(&config)?);
         storage::encryption::check_files(&config)?;
         let users = Arc::new(first_users(&config)?);

@@ -26,7 +26,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
     ("cluster_start_never_renewed", "a node restored from a stale copy goes undetected and loses acknowledged writes"),
-    ("gate_admits_new_rule", "a cluster stores an ACL rule that an earlier release cannot parse"),
     ("gate_follower_unmarked", "a follower applies data of a later release, and does not mark its directory"),
     ("gate_ignores_old_nodes", "a cluster uses an encoding that one of its nodes cannot read"),
     ("gate_mark_not_written", "a directory has data from a later release but no format marker"),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backups::restore;
-use crate::cluster::Cluster;
-use crate::cluster::idle::{Idle, Introductions};
+use crate::clustering::Cluster;
+use crate::clustering::idle::{Idle, Introductions};
 use crate::commands::{COMMANDS, task};
 use crate::config::{Config, EngineKind, setting};
 use crate::error::ServerError;

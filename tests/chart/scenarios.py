@@ -226,7 +226,7 @@ def cluster_upgrade(release: Release) -> None:
     writer = Writer(release)
     check_cluster(writer, "install chart 0.2.0")
 
-    release.start_upgrade({"settings": {"compatible-with": "0.2.0"}})
+    release.start_upgrade({"settings": {"compatible-with": "0.5.0"}})
     (port,) = release.api.find(f"{release.prefix}/services/{NAME}")["spec"]["ports"]
     assert port["targetPort"] == 6380, "the old pods do not name their TLS port"
     check_cluster(writer, "upgrade")
@@ -243,15 +243,15 @@ def standalone_upgrade(release: Release) -> None:
     writer = Writer(release)
     writer.check("install chart 0.2.0")
 
-    release.upgrade({"settings": {"compatible-with": "0.2.0"}})
+    release.upgrade({"settings": {"compatible-with": "0.5.0"}})
     writer.check("upgrade")
     release.rollback()
     writer.check("roll back to chart 0.2.0")
     writer.stop()
 
-    assert "removes compatible-with" not in release.upgrade({"settings": {"compatible-with": "0.2.0"}})
+    assert "removes compatible-with" not in release.upgrade({"settings": {"compatible-with": "0.5.0"}})
     notes = release.helm("upgrade", CHART, values={"mode": "server"})
-    assert "too new to downgrade to 0.2.0" in notes
+    assert "too new to downgrade to 0.5.0" in notes
     release.await_rollout()
 
     # Follow the advice in the chart's notes.

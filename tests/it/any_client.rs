@@ -113,7 +113,7 @@ fn any_node_looks_like_one_server() {
 
 #[test]
 fn clients_find_the_next_leader_at_the_same_address() {
-    let mut nodes = Nodes::start(&["--compatible-with", "0.2.0"]);
+    let mut nodes = Nodes::start(&[]);
     let leader = nodes.leader();
     let survivor = (leader + 1) % NODES;
     let mut raw = nodes.connect(survivor);
@@ -129,19 +129,7 @@ fn clients_find_the_next_leader_at_the_same_address() {
         });
     }
 
-    let mut blocked = nodes.connect(survivor);
-    // A client that has not reached any leader yet would simply wait for the next one.
-    blocked.ask("PING", "+PONG\r\n");
-    blocked.send("BLPOP queue 0\r\n");
-    let mut listener = nodes.connect(survivor);
-    listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
-
     nodes.running[leader].take().expect("it runs").kill();
-    // Under `compatible-with`, connections are not resumed.
-    for raw in &mut [raw, blocked, listener] {
-        assert_eq!(raw.rest(), "");
-    }
-
     let mut raw = nodes.connect(survivor);
     raw.ask("GET kept", "$1\r\n1\r\n");
     raw.ask("FCALL answer 0", ":42\r\n");
@@ -170,17 +158,8 @@ fn clients_find_the_next_leader_at_the_same_address() {
 
 #[test]
 fn connections_keep_their_state_when_the_leader_crashes() {
-    crash_leader_under_clients(&[], false);
-}
-
-#[test]
-fn compatible_nodes_also_keep_subscribers_when_the_leader_crashes() {
-    crash_leader_under_clients(&["--compatible-with", "0.3.0"], true);
-}
-
-fn crash_leader_under_clients(flags: &'static [&'static str], keeps_subscribers: bool) {
     const DIGEST: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
-    let mut nodes = Nodes::start(flags);
+    let mut nodes = Nodes::start(&[]);
     let leader = nodes.leader();
     let survivor = (leader + 1) % NODES;
     let mut admin = nodes.connect(leader);
@@ -216,12 +195,10 @@ fn crash_leader_under_clients(flags: &'static [&'static str], keeps_subscribers:
     raw.ask("CLIENT GETNAME", "$4\r\nkept\r\n");
     raw.ask("CLIENT ID", &id);
     raw.ask(&format!("EVALSHA {DIGEST} 0"), ":1\r\n");
-    if !keeps_subscribers {
-        // Nobody knows what the leader has published last.
-        assert_eq!(listener.rest(), "");
-        listener = nodes.connect(survivor);
-        listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
-    }
+    // Nobody knows what the leader has published last.
+    assert_eq!(listener.rest(), "");
+    listener = nodes.connect(survivor);
+    listener.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     listener.ask("PING", "*2\r\n$4\r\npong\r\n$0\r\n\r\n");
     raw.ask("PUBLISH news hi", ":1\r\n");
     listener.expect("*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n");

@@ -107,53 +107,6 @@ fn a_restart_never_restores_an_old_password() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_rule_may_name_a_new_command_only_once_all_nodes_have_it() {
-    const NEW_RULE: &str = "ACL SETUSER app +@all -corruption";
-    let rejects = |cluster: &Cluster, reason: &str| {
-        let reply = cluster.node(0).connect().line_after(NEW_RULE);
-        assert_ne!(reply, OK);
-        reply.contains(reason).then_some(())
-    };
-    let restart = |cluster: &mut Cluster, at: usize| {
-        cluster.nodes[at].take().expect("it runs").kill();
-        cluster.revive(at);
-    };
-
-    let mut cluster = Cluster::start_with(&["--compatible-with", "0.3.0"]);
-    change(&mut cluster.node(0).connect(), "ACL SETUSER app on >first +compact");
-    until(|| rejects(&cluster, "needs release 0.4.0, and compatible-with is 0.3.0"));
-
-    cluster.flags.clear();
-    restart(&mut cluster, 0);
-    restart(&mut cluster, 1);
-    until(|| rejects(&cluster, "upgrade all nodes first"));
-
-    cluster.nodes[2].take().expect("it runs").kill();
-    restart(&mut cluster, 0);
-    until(|| rejects(&cluster, "does not know yet"));
-
-    cluster.revive(2);
-    change(&mut cluster.node(0).connect(), NEW_RULE);
-
-    // The stored rule must not prevent a password from being revoked while a node's release is unknown.
-    cluster.nodes[2].take().expect("it runs").kill();
-    restart(&mut cluster, 0);
-    change(&mut cluster.node(0).connect(), "ACL SETUSER app resetpass >second");
-    until_all(&cluster, ("app", "first"), false);
-
-    // A node that falls back blocks changes that it would ignore, but not the removal of the rule.
-    cluster.flags = vec!["--compatible-with".to_owned(), "0.3.0".to_owned()];
-    cluster.revive(2);
-    let mut admin = cluster.node(0).connect();
-    until(|| admin.line_after("ACL SETUSER other on").contains("upgrade all nodes first").then_some(()));
-    let refusal = admin.line_after("ACL SETUSER other on");
-    assert!(refusal.contains(r#"user "app""#) && refusal.contains("clearselectors and -@all"), "{refusal}");
-    change(&mut admin, "ACL SETUSER app clearselectors -@all +get");
-    change(&mut admin, "ACL SETUSER other on >secret");
-}
-
-#[test]
-#[ignore = "long: run with --ignored"]
 fn a_node_without_quorum_reports_only_its_state() {
     let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
     let mut admin = log_in(cluster.node(0), "secret");

@@ -30,8 +30,8 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     let open = |seconds| {
         let scrub_every = Some(Duration::from_secs(seconds));
         // The switch to compact WAL frames would also replace the MANIFEST.
-        let compatible_with = Some(aidb_engine::Release::V0_4_0);
-        let options = Options { scrub_every, compatible_with, wal_segment_bytes: 16 << 10, ..Options::default() };
+        let options =
+            Options { scrub_every, keeps_wal_layout: true, wal_segment_bytes: 16 << 10, ..Options::default() };
         DB::open(dir.path(), options).unwrap()
     };
     let db = open(1);

@@ -41,7 +41,7 @@ fn replay(dir: &Path) -> Result<u64, String> {
     let policy = TailPolicy { allow_torn: true, corrupt_bytes_limit: Some(1000) };
     let databases = databases();
     let loaded = Files::find(&StdEnv, &paths)
-        .and_then(|files| files.load_with(&StdEnv, &paths, policy, &mut Replayer::new(StdEnv, &databases, 0)));
+        .and_then(|files| files.load(&StdEnv, &paths, policy, &mut Replayer::new(StdEnv, &databases, 0)));
     loaded.map(|loaded| loaded.commands).map_err(|error| error.to_string())
 }
 

@@ -150,9 +150,6 @@ fn an_incomplete_export_is_noticed() {
     assert!(error.contains("1 of the entries") && !shell.0.path().join("copy").exists(), "{error}");
     shell.import("--require-complete copy events", &export).unwrap();
     assert_eq!(shell.aidb("export-map copy events").unwrap(), export);
-
-    let compatible = shell.aidb("export-map --compatible-with 0.4.0 db events").unwrap();
-    assert_eq!(compatible, export.replace(r#","entries":200"#, ""));
 }
 
 #[test]

@@ -66,13 +66,9 @@ fn an_index_is_rebuilt_after_a_repair_that_knows_nothing_of_it() {
 }
 
 #[test]
-fn the_index_is_rejected_in_a_cluster_and_under_compatible_with() {
-    for (name, value, reason) in
-        [("cluster-enabled", "yes", "not supported in cluster mode"), ("compatible-with", "0.3.0", "0.3.0 cannot open")]
-    {
-        let mut config = Config::default();
-        config.set(name, value).unwrap();
-        let error = config.changed(&[("name-index", "yes")]).unwrap_err().1.unwrap();
-        assert!(error.contains(reason), "{error}");
-    }
+fn the_index_is_rejected_in_a_cluster() {
+    let mut config = Config::default();
+    config.set("cluster-enabled", "yes").unwrap();
+    let error = config.changed(&[("name-index", "yes")]).unwrap_err().1.unwrap();
+    assert!(error.contains("not supported in cluster mode"), "{error}");
 }

@@ -3,9 +3,8 @@
 
 mod typed;
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use aidb_consensus::replicated::{AsyncReplicated, ChangeKind, Cluster, Data, Replicated, Txn, View, rescue};
@@ -402,69 +401,6 @@ fn a_large_backup_has_no_marker_for_compact_wal_frames() {
     let manifests: Vec<_> = files.filter(|file| file.file_name().to_string_lossy().starts_with("MANIFEST")).collect();
     assert_eq!(manifests.len(), 1);
     assert!(!String::from_utf8_lossy(&std::fs::read(manifests[0].path()).unwrap()).contains("compact-wal"));
-}
-
-/// A child process that runs `examples/replicated.rs`, and is killed on drop.
-struct ExampleNode(Child);
-
-impl ExampleNode {
-    fn ask(&mut self, request: &str) -> String {
-        writeln!(self.0.stdin.as_ref().unwrap(), "{request}").unwrap();
-        BufReader::new(self.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap()
-    }
-}
-
-impl Drop for ExampleNode {
-    fn drop(&mut self) {
-        drop((self.0.kill(), self.0.wait()));
-    }
-}
-
-#[test]
-#[ignore = "needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
-fn rolling_upgrade_from_an_earlier_release() {
-    let program = std::env::var_os("RELEASED_EXAMPLE").expect("RELEASED_EXAMPLE is set");
-    let site = Site::new(14);
-    let start = |node: usize| {
-        let mut command = Command::new(&program);
-        command.arg(site.path(node)).arg(&site.addresses[node]).args(&site.addresses[..3]);
-        ExampleNode(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
-    };
-    let upgrade = |node| site.open(node, site.cluster(node).command("book", |_, _| Ok(b"next".into()))).unwrap();
-    let [mut first, mut second, mut third] = [0, 1, 2].map(start);
-    first.ask("fill");
-    assert_eq!(first.ask("ada"), "ada: 1A");
-
-    // An old node leads a new one.
-    drop(first);
-    let db = upgrade(0);
-    let mut watch = db.watch("taken/", db.snapshot().unwrap().revision());
-    db.transfer_leadership().unwrap();
-    assert_eq!((second.ask("grace"), db.call("book", "alan").unwrap()), ("grace: 1B".to_owned(), b"2A".to_vec()));
-    refused(db.put_with_ttl("taken/lease", "", TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
-    refused(db.grant(TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
-
-    // A new node leads an old one.
-    drop(second);
-    let other = upgrade(1);
-    other.snapshot().unwrap();
-    drop(third);
-    db.put("taken/edsger", "2B").unwrap();
-    third = start(2);
-    assert_eq!(
-        ["ada", "barbara", "count"].map(|request| third.ask(request)),
-        ["ada: 1A", "barbara: next", "4 seats are taken"]
-    );
-    refused(db.put_with_ttl("taken/lease", "", TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
-    refused(db.get_versioned("taken/ada"), ErrorKind::InvalidArgument, "upgrade all nodes first");
-
-    drop(third);
-    let last = upgrade(2);
-    last.put_with_ttl("taken/lease", "", Duration::from_millis(10)).unwrap();
-    for key in ["grace", "alan", "edsger", "lease"] {
-        assert_eq!(watch.next_timeout(TIMEOUT).unwrap().unwrap().key, format!("taken/{key}").as_bytes());
-    }
-    assert_eq!(watch.next_timeout(TIMEOUT).unwrap().unwrap().kind, ChangeKind::Expire);
 }
 
 #[test]

@@ -192,15 +192,6 @@ fn a_history_of_release_0_4_applies_only_to_the_servers_that_used_it() {
 }
 
 #[test]
-fn a_replaced_password_that_a_downgrade_would_accept_is_reported() {
-    let site = Site::new();
-    let flags =
-        format!("--compatible-with 0.4.0 --aclfile {}", site.write("users", "user default on >leaked ~* +@all"));
-    site.run(&format!("{flags} --requirepass leaked"), "AUTH leaked;SET a 1");
-    site.start_with_warning(&format!("{flags} --requirepass fresh"), "a downgrade would accept it again: run ACL SAVE");
-}
-
-#[test]
 fn a_restored_cluster_takes_the_rules_only_if_they_have_changed_since_the_backup() {
     for (change, configured) in [("SET a 1", "fresh"), ("ACL SETUSER default resetpass >fresh", "leaked")] {
         let site = Site::new();
@@ -325,7 +316,7 @@ fn restored_users_follow_the_encryption_key() {
     tool(&["compact", &site.path("data"), "--key-file", &site.write_keys(&[1, 2])]).unwrap();
     assert_eq!(site.files_without_key(2), [""; 0]);
     site.write_keys(&[2]);
-    for (more, plain_files) in [("--compatible-with 0.4.0", 1), ("", 0), ("--aclfile restored-users", 1)] {
+    for (more, plain_files) in [("", 0), ("--aclfile restored-users", 1)] {
         assert_eq!(site.accepted(&format!("{flags} {more}")), "fresh");
         assert_eq!(site.files_without_key(2).len(), plain_files, "{more}");
     }

@@ -44,7 +44,7 @@ fn settings(only_live: bool) -> Vec<(&'static str, String)> {
 
 /// Runs `aikv` with the given arguments until it exits.
 fn main(arguments: &[String]) -> std::result::Result<(), String> {
-    match parse(&HostEnv, arguments)? {
+    match parse(&HostEnv, arguments, &[])? {
         Invocation::Run(config) => crate::run(*config),
         Invocation::Print(text) => Err(text),
     }

@@ -1,5 +1,5 @@
 //! Simulates complete servers with few enough seeds for `cargo test`. Use `sim-node sweep` for longer runs.
-#![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
+#![allow(clippy::disallowed_methods, reason = "runs the `sim` command")]
 
 use aidb_sim::LossMode;
 use aidb_sim::runtime::disk::Harm;
@@ -11,7 +11,6 @@ use aidb_workloads::profile::node::case::{
     Action, DiskFault, Flag, Obstacle, Op, Procedure, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 #[test]
@@ -527,16 +526,16 @@ fn cluster_wide_faults_expose_planted_bugs() {
 #[cfg(target_os = "linux")]
 #[ignore = "long: run with --ignored"]
 fn old_nodes_expose_planted_format_gate_bugs() {
-    let long_string = (1, Action::Ballast(40_000));
+    let new_format = (1, Action::Send(vec!["BF.ADD filter item".to_owned()]));
     let go_back = (3, Action::GoBack(Stop::Terminate));
     let stay_away = (3, Action::Stop(Stop::Kill, None));
     let cases = [
-        ("gate_mark_not_written", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
-        ("gate_follower_unmarked", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
-        ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, long_string.clone(), go_back]),
+        ("gate_mark_not_written", "old-node-misreads", vec![], vec![new_format.clone(), go_back.clone()]),
+        ("gate_follower_unmarked", "old-node-misreads", vec![], vec![new_format.clone(), go_back.clone()]),
+        ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, new_format.clone(), go_back]),
         // Node 3 leads the meta group, and an old leader knows no later version.
         ("gate_version_of_newest_node", "old-node-misreads", vec![2], vec![]),
-        ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![long_string]),
+        ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![new_format]),
     ];
 
     for (bug, kind, old_nodes, actions) in cases {
@@ -554,15 +553,6 @@ fn old_nodes_expose_planted_format_gate_bugs() {
         let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
         assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None, "{bug}");
     }
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn a_user_change_exposes_a_rule_that_bypasses_the_gate() {
-    use aidb_workloads::profile::node::case::Metadata;
-
-    let cluster = Topology::Cluster { nodes: 3, groups: 1 };
-    assert!(step_detects("gate_admits_new_rule", cluster, &["compatible-with 0.3.0"], &Action::Change(Metadata::User)));
 }
 
 /// Has four clients write three times the cache's capacity, and returns whether any write was rejected.
@@ -696,57 +686,6 @@ fn readiness_names_maxdisk_when_nothing_can_be_evicted() {
 #[cfg(debug_assertions)]
 fn a_rejection_needs_a_cause() {
     assert_rounds_detect("cmd_zadd_lacks_replicas", "error-without-cause", SINGLE, "zadd scores 1 a");
-}
-
-/// Most variants of a saved case should detect its bug. A case that needs more attempts is too schedule-dependent.
-const VARIANTS_MAX: u64 = 10;
-
-/// Parses `AIDB_TEST_SHARD=I/N`. The default is a single shard.
-fn shard() -> (usize, usize) {
-    let Ok(text) = std::env::var("AIDB_TEST_SHARD") else { return (1, 1) };
-    text.split_once('/')
-        .and_then(|(number, count)| number.parse().ok().zip(count.parse().ok()))
-        .filter(|(number, count)| (1..=*count).contains(number))
-        .expect("AIDB_TEST_SHARD must be I/N with 1 <= I <= N, such as 2/4")
-}
-
-/// Reads this shard's saved cases. Each reproduces a fixed server bug, and names the planted bug that reintroduces it.
-fn kept_cases() -> Vec<(PathBuf, Case)> {
-    aidb_sim_node::simulated::install();
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/node");
-    let mut paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    let cases: Vec<_> = paths.into_iter().map(|path| (path.clone(), Case::read(&path).unwrap())).collect();
-    assert!(!cases.is_empty(), "the corpus is missing");
-
-    let (number, count) = shard();
-    cases.into_iter().skip(number - 1).step_by(count).collect()
-}
-
-#[test]
-#[ignore = "minutes: run with --ignored, or in shards with `.ci/run kept-cases-1` to `-4`"]
-fn kept_cases_pass() {
-    for (path, case) in kept_cases() {
-        for number in 0..scaled(2, 20) {
-            assert_eq!(case.variant(number).run().outcome.violation, None, "variant {number} of {}", path.display());
-        }
-    }
-}
-
-#[test]
-#[ignore = "minutes: run with --ignored, or in shards with `.ci/run kept-cases-1` to `-4`"]
-fn kept_cases_find_their_planted_bugs() {
-    let mut missed = Vec::new();
-    for (path, case) in kept_cases().into_iter().filter(|(_, case)| !case.bites.is_empty()) {
-        // A run that hits its time limit still shows the results so far.
-        if case.biting_variant(VARIANTS_MAX).is_some() {
-            println!("{:?} found", case.bites);
-        } else {
-            println!("{:?} NOT FOUND in {VARIANTS_MAX} variants", case.bites);
-            missed.push(path);
-        }
-    }
-    assert!(missed.is_empty(), "these cases do not find their bugs; pin their faults to marks: {missed:#?}");
 }
 
 #[test]

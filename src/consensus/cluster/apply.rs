@@ -185,10 +185,6 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         self.mark_for(&entry.data)
     }
 
-    fn apply(&self, entries: &[Entry]) -> Result<()> {
-        self.apply_with(entries, &Members::initial(self.nodes))
-    }
-
     fn keeps_members(&self) -> bool {
         true
     }
@@ -197,7 +193,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         Ok(self.read_applied(generation)?.map(|applied| applied.members))
     }
 
-    fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
+    fn apply(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
         // After a full-disk error the caller retries all entries, but those before a backup marker may already be
         // applied.
         let applied = self.flushed.lock().applied();

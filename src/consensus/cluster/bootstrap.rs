@@ -146,7 +146,7 @@ impl<E: Env> Store for GroupStore<E> {
     }
 
     fn readers(&self) -> Readers {
-        Readers::of(&self.engine, Peers::Future)
+        Readers::of(&self.engine, Peers::None)
     }
 
     fn require(&self, need: Need<'_>) -> Result<()> {

@@ -253,7 +253,7 @@ mod tests {
         for key in [format!("{index:04}"), format!("{:04}", index / 10)] {
             format::put_write(&mut data, Write::Put(key.as_bytes(), &[index as u8; 100]));
         }
-        store.apply(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }]).unwrap();
+        store.apply(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }], &Members::initial(3)).unwrap();
     }
 
     fn model(entries: std::ops::RangeInclusive<u64>) -> Keys {
@@ -308,7 +308,7 @@ mod tests {
             let members = Members::from_roles(Members::initial(3).roles(), index).unwrap();
             let mut data = format::begin_entry();
             format::put_write(&mut data, Write::Put(b"key", &[1; 200]));
-            store.apply_with(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }], &members).unwrap();
+            store.apply(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }], &members).unwrap();
             let recovered = open(&env.fork_durable()).read_applied(Generation::FIRST).unwrap();
             recovered.is_none_or(|recovered| recovered.members.changed_at() == recovered.last.index)
         })

@@ -12,7 +12,7 @@
 //! | `frozen` | a snapshot of both |
 //! | `bootstrap` | loads a new cluster's seed data |
 //! | [`cut`] | a consistent snapshot across all groups, for backups |
-//! | [`bus`] | the frames between nodes |
+//! | [`frames`] | the frames between nodes |
 //! | `stopped`, `spliced` | read the data of stopped nodes, working around corruption in each |
 //! | `features` | adds format markers before storing data that older releases would misread |
 //! | `apply` | applies committed entries to the engine |
@@ -35,10 +35,10 @@
 
 mod apply;
 mod bootstrap;
-pub mod bus;
 pub mod cut;
 mod features;
 pub mod format;
+pub mod frames;
 mod frozen;
 mod generations;
 mod incoming;

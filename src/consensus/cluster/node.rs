@@ -68,7 +68,8 @@ struct Group<E: Env> {
 }
 
 impl<E: Env> Node<E> {
-    /// Opens node `member` in `dir`, or creates it with `groups` groups.
+    /// Opens node `member` in `dir`, or creates it with `groups` groups, followed by `later` ones that wait for
+    /// [begin](Self::begin).
     ///
     /// To join a running cluster, set [`NodeConfig::nodes`] to 0. The groups then stay empty until a
     /// [target](Self::set_target) on the other nodes includes this one and the leaders send snapshots. The engine's WAL
@@ -77,25 +78,8 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// Fails if the directory is in use, is corrupt or belongs to another node or cluster, or on an I/O error.
-    pub fn open(
-        env: E,
-        dir: &Path,
-        options: Options,
-        groups: usize,
-        member: NodeConfig,
-        net: Arc<dyn Net>,
-        need_of_key: NeedOfKey,
-    ) -> Result<Node<E>> {
-        Node::open_with_later(env, dir, options, (groups, 0), member, net, need_of_key)
-    }
-
-    /// Like [`open`](Self::open), with `groups` groups followed by `later` deferred ones that wait for
-    /// [begin](Self::begin). The deferred groups may be absent from the directory; see [`raft::Node::open_with`].
-    ///
-    /// # Errors
-    /// Same as [`open`](Self::open).
     #[inline(never)]
-    pub fn open_with_later(
+    pub fn open(
         env: E,
         dir: &Path,
         options: Options,
@@ -106,14 +90,14 @@ impl<E: Env> Node<E> {
     ) -> Result<Node<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
-        let engine = Engine::open_among_peers(env, dir, options)?;
+        let engine = Engine::open_in(env, dir, options)?;
         let env = engine.env().clone();
         let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes, need_of_key);
         let log_dir = dir.join(LOG_DIR);
         let created = env.disk().create_dir_all(&log_dir);
         created.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
-        let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
+        let raft = raft::Node::open(env.clone(), &log_dir, member, net, machines, later, keys)?;
         raft.send_chunks_ahead(groups, super::generations::position_after);
         stores[0].drop_dead_generations()?;
         for store in &stores {

@@ -82,7 +82,7 @@ impl<E: Env> Stopped<E> {
     pub fn open(env: &E, dir: &Path, options: Options) -> Result<Stopped<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, create_if_missing: false, ..options };
-        let engine = Engine::open_among_peers(env.clone(), dir, options)?;
+        let engine = Engine::open_in(env.clone(), dir, options)?;
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
         let data_groups = data_group_count(log.groups().len());
         let mut groups = Vec::new();

@@ -3,6 +3,7 @@
 use super::cut::{CutId, MARK_TIME};
 use super::replica::ReplicaStore;
 use super::{Bootstrap, Node, format};
+use crate::raft::Members;
 use crate::raft::{Confirmation, Entry, EntryId, Generation, LeaderTerm, NodeConfig, StateMachine};
 use ::bytes::Bytes;
 use aidb_engine::base::test_scale::scaled;
@@ -120,7 +121,7 @@ proptest! {
                     if let Some(data) = proposed.pop_front() {
                         index += 1;
                         let entry = Entry { mark: EntryId { index, term: 2 }, data: Bytes::from(data) };
-                        store.apply(&[entry]).unwrap();
+                        store.apply(&[entry], &Members::initial(3)).unwrap();
                         prop_assert_eq!(store.applied(Generation::FIRST).unwrap().index, index);
                     }
                 }
@@ -252,8 +253,8 @@ fn member(number: u64) -> NodeConfig {
 }
 
 fn serve(dir: &Path, number: u64, net: &InProcessNet) -> TestNode {
-    let node =
-        Node::open(StdEnv, dir, Options::default(), 3, member(number), Arc::new(net.clone()), need_of_key).unwrap();
+    let node = Node::open(StdEnv, dir, Options::default(), (3, 0), member(number), Arc::new(net.clone()), need_of_key)
+        .unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
     let node = Arc::new(node);
@@ -368,11 +369,11 @@ fn cut_splits_batch(bug: &'static str) -> bool {
     let entry = |(index, data): (u64, Vec<u8>)| Entry { mark: EntryId { index, term: 2 }, data: data.into() };
     let entries: Vec<Entry> = (2..).zip(entries).map(entry).collect();
     plant(bug);
-    store.apply(&entries).unwrap();
+    store.apply(&entries, &Members::initial(3)).unwrap();
     plant("");
 
     // The caller retries entries after a disk-full error.
-    store.apply(&entries).unwrap();
+    store.apply(&entries, &Members::initial(3)).unwrap();
     assert_eq!(store.applied(Generation::FIRST).unwrap().index, 5);
     let snapshot = store.cuts.take(ID, 0).unwrap();
     snapshot.get(b"before").unwrap().is_some() && snapshot.get(b"behind").unwrap().is_none()
@@ -476,7 +477,7 @@ fn rejects_another_nodes_directory() {
             StdEnv,
             dir.path(),
             Options::default(),
-            3,
+            (3, 0),
             member(number),
             Arc::new(InProcessNet::default()),
             need_of_key,
@@ -499,7 +500,7 @@ fn a_large_entry_is_charged_until_it_is_applied() {
 
     store.admit(&entry).unwrap();
     assert!(pool.used() > 1 << 20);
-    store.apply(std::slice::from_ref(&entry)).unwrap();
+    store.apply(std::slice::from_ref(&entry), &Members::initial(3)).unwrap();
     store.admit(&entry).unwrap();
     assert_eq!(pool.used(), 0, "a retransmitted entry is not charged again");
 }

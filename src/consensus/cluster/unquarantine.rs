@@ -87,7 +87,7 @@ pub(crate) fn restore_quarantined<E: Env>(
         return Ok(false);
     }
 
-    let current = Engine::open_among_peers(env.clone(), dir, without_wal(options))?;
+    let current = Engine::open_in(env.clone(), dir, without_wal(options))?;
     let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
 
     // A group whose log has never been truncated needs no engine.
@@ -106,7 +106,7 @@ pub(crate) fn restore_quarantined<E: Env>(
 
     if !available.is_empty() {
         let (quarantined_dir, options) = quarantine.locate(number, options);
-        let quarantined = Engine::open_among_peers(env.clone(), &quarantined_dir, without_wal(&options))?;
+        let quarantined = Engine::open_in(env.clone(), &quarantined_dir, without_wal(&options))?;
         for generation in available {
             copy_generation(&current, &quarantined, generation)?;
         }

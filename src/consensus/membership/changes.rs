@@ -24,11 +24,10 @@ use tokio::sync::mpsc;
 
 use super::Membership;
 use super::address::random_name;
-use super::bus::link::VERSION_WITH_GOSSIP;
 use super::bus::passwords::UNPROVEN;
 use super::bus::request::Requester;
 use super::join::read_application;
-use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
+use crate::cluster::frames::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::cluster::metadata::{Candidate, ClusterMetadata, NodeState, stored};
 use crate::raft::{GroupId, LeaderTerm};
 use crate::runtime::Platform;
@@ -51,8 +50,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const UNRECOGNIZED_REQUEST: &str = "unrecognized request";
 /// The rejection message for a change that is based on a stale revision.
 pub const CONFLICT: &str = "another node has made a change meanwhile";
-/// The rejection message for a request that some node does not support yet.
-pub const NOT_UPGRADED: &str = "all nodes must be upgraded to a version that supports this: see CLUSTER INFO";
 
 /// Why the metadata was not changed.
 pub enum Unchanged {
@@ -156,9 +153,7 @@ impl<P: Platform> Membership<P> {
         let has_quorum = |group: usize| {
             planted!(P::current(), "cluster_forget_trusts_leader" => return self.is_led(group));
             let leader = self.reached_leader(group).filter(|leader| answers(*leader));
-            leader
-                .and_then(|leader| self.voters(metadata, group, leader))
-                .is_some_and(|sets| sets.iter().all(has_majority))
+            leader.and_then(|leader| self.voters(group, leader)).is_some_and(|sets| sets.iter().all(has_majority))
         };
 
         let hosted = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
@@ -177,18 +172,12 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Lists a group's voters and outgoing voters according to its `leader`. Each set needs a majority.
-    fn voters(&self, metadata: &ClusterMetadata, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
-        if leader != self.number && self.links.version(leader) >= VERSION_WITH_GOSSIP {
+    fn voters(&self, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
+        if leader != self.number && self.links.is_up(leader) {
             let view = self.links.view_of(leader, GroupId::at(group)).filter(|view| view.leader == leader)?;
             return Some([view.voters, view.former_voters]);
         }
-        if leader == self.number || self.has_replica(group) {
-            return Some(self.own_voters(group));
-        }
-        // Older releases do not report their voters, but these match the target once the group has no outgoing
-        // replicas.
-        let placement = &metadata.groups[group];
-        placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
+        (leader == self.number || self.has_replica(group)).then(|| self.own_voters(group))
     }
 
     /// Returns whether `node` is unreachable from both this node and its connected peers.
@@ -286,14 +275,7 @@ impl<P: Platform> Membership<P> {
             None => self.links.requester(node).await.ok()?,
         };
         let relayed = encode_request(kind, data);
-        let is_legacy_peer = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
-        let (kind, data) = match kind {
-            _ if route == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
-            // Older peers have no leases, but an empty user update also returns the confirmed revision.
-            RequestKind::Lease if is_legacy_peer => (RequestKind::Users, &[][..]),
-            RequestKind::Together if is_legacy_peer => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
-            _ => (kind, data),
-        };
+        let (kind, data) = if route == Way::Through(node) { (RequestKind::Relay, &relayed[..]) } else { (kind, data) };
         let outcome = requester.ask(kind, data).await.ok();
         *connection = outcome.is_some().then_some((node, requester));
         let decided = outcome.filter(|outcome| !matches!(outcome, Outcome::Elsewhere(_)));

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Membership;
-use crate::cluster::bus::gossip::format::Vitals;
+use crate::cluster::frames::gossip::format::Vitals;
 use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
@@ -101,7 +101,7 @@ impl<P: Platform> Membership<P> {
         self.links.vitals(self.number).unwrap_or_default().health
     }
 
-    /// Returns a reachable node's health. Nodes on older releases count as healthy.
+    /// Returns a reachable node's health.
     pub(super) fn state_of(&self, node: NodeId) -> Option<HealthState> {
         let has_reported = self.answers(node) && (node == self.number || self.links.applied(node).is_some());
         has_reported.then(|| self.links.vitals(node).unwrap_or_default().health.state)
@@ -246,17 +246,7 @@ impl<P: Platform> Membership<P> {
 
         match self.reached_leader(group)? {
             leader if leader == self.number => Some(0),
-            leader if let Some(vitals) = self.links.vitals(leader) => vitals.applied.get(group).copied(),
-            // Older releases report an applied index only for the first group, if at all.
-            leader => {
-                self.links.status(leader)?;
-                let reported = self.links.applied(leader);
-                let (_, own_last) = self.node.progress(group);
-                match reported {
-                    Some(applied) if group == 0 => Some(applied),
-                    _ => Some(own_last),
-                }
-            }
+            leader => self.links.vitals(leader)?.applied.get(group).copied(),
         }
     }
 

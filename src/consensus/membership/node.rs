@@ -25,9 +25,9 @@ use super::repair::Repairs;
 use super::split_brain::{self, Rival, Rivals};
 use super::{Failure, NodeSettings, Service, join, rejoin};
 use crate::cluster::Node;
-use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
-use crate::cluster::bus::gossip::format::{Gossip, GroupView};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::frames::format::{FrameKind, Hello, PassedClient, Status};
+use crate::cluster::frames::gossip::format::{Gossip, GroupView};
+use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::cluster::node::Reload;
 use crate::failure;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
@@ -145,17 +145,8 @@ impl<P: Platform> Membership<P> {
         let workers = P::Runtime::threads() / knobs::THREADS_PER_WORKER.get(&P::current());
         knobs::THREADS_PER_WORKER.record(&P::current(), workers.min(groups) > 1);
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
-        let open = || {
-            Node::open_with_later(
-                dir.env().clone(),
-                &dir.0,
-                options.clone(),
-                (groups, 1),
-                member,
-                links.clone(),
-                need_of_key,
-            )
-        };
+        let open =
+            || Node::open(dir.env().clone(), &dir.0, options.clone(), (groups, 1), member, links.clone(), need_of_key);
         let has_copies = links.members().len() > 1;
         let (node, repairs) = Repairs::open_node(&dir, &options, has_copies, &stopping, open)?;
         links.bound_versions(Versions { compatible_with: options.compatible_with, needs: node.engine().needs() });
@@ -311,9 +302,7 @@ impl<P: Platform> Membership<P> {
     /// Transfers leadership of all groups to other nodes, which then serve this node's clients.
     pub async fn leave(&self) {
         // One slow command must not hold up all clients, if its own can learn the outcome from the next leader.
-        let can_resume =
-            |node| self.links.last_version(node).is_none_or(|at| at >= aidb_engine::Release::V0_3_0.protocol());
-        if self.groups == 1 && self.links.members().others().all(can_resume) {
+        if self.groups == 1 {
             self.node.raft().limit_pin_waits();
         }
         let node = self.node.clone();

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use super::address::ListedNode;
 use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Program};
-use crate::cluster::bus::format::Status;
+use crate::cluster::frames::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::runtime::Platform;
 use aidb_engine::base::hash::hash64;

@@ -18,8 +18,8 @@
 //! node can be removed, and one that lost its directory rejoins under the same ID. **Tripped by**
 //! `cluster_changes_during_bootstrap`.
 //!
-//! **Rolling upgrade:** the meta group starts once all listed nodes are connected and run a version that supports it.
-//! Until then the cluster has no metadata and its membership is fixed.
+//! The meta group starts once all listed nodes are connected. Until then the cluster has no metadata and its membership
+//! is fixed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +27,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::bus::clock::Reading;
-use super::bus::link::{VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS};
 use super::bus::request::REQUEST_BYTES_MAX;
+use super::bus::versions::VERSION_MIN;
 use super::changes::Unchanged;
 use super::{Membership, recovery};
-use crate::cluster::bus::format::{LedGroup, Status};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
+use crate::cluster::frames::format::{LedGroup, Status};
+use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
 use crate::raft::GroupId;
 use crate::runtime::Platform;
@@ -202,19 +202,17 @@ impl<P: Platform> Membership<P> {
         *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 
-    /// Starts the meta group once all nodes support it. Clients block from then until the initial metadata exists, so a
-    /// cluster that is already serving lets its data groups finish recovering first.
+    /// Starts the meta group once all nodes are connected. Clients block from then until the initial metadata exists, so
+    /// a cluster that is already serving lets its data groups finish recovering first.
     fn begin_meta_group(&self) {
         let group = self.meta_group();
         if self.node.has_begun(group) {
             return;
         }
-        let all_support_metadata =
-            self.links.members().others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS);
         let is_serving = || self.reports().values().any(|status| !status.leads.is_empty());
         let may_begin =
             |recovering: BTreeSet<GroupId>| recovering.iter().all(|id| id.index() == group) || !is_serving();
-        if self.links.cluster() != 0 || all_support_metadata && self.recovering_anywhere().is_some_and(may_begin) {
+        if self.links.cluster() != 0 || self.recovering_anywhere().is_some_and(may_begin) {
             self.node.begin(group);
         }
     }
@@ -301,7 +299,6 @@ impl<P: Platform> Membership<P> {
             return Ok(());
         }
 
-        self.node.engine().set_has_older_peers(metadata.version < aidb_engine::Release::V0_2_0.protocol());
         self.service().map_or(Ok(()), |service| service.adopt(before.as_deref(), metadata, data))?;
         if before.is_none_or(|before| before.nodes != metadata.nodes) {
             self.links.set_cluster(metadata.cluster);
@@ -320,7 +317,7 @@ impl<P: Platform> Membership<P> {
     /// Fetches the metadata from a peer whenever the local copy keeps lagging behind it.
     pub(crate) async fn catch_up(self: Arc<Self>) {
         loop {
-            let sources = self.links.members().others().filter(|node| self.links.version(*node) >= VERSION_WITH_GOSSIP);
+            let sources = self.links.members().others().filter(|node| self.links.is_up(*node));
             let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
             sleep::<P>(FETCH_DELAY).await;
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
@@ -425,7 +422,7 @@ impl<P: Platform> Membership<P> {
         self.reconciler.complete_at.store(if is_complete { metadata.revision } else { 0 }, Ordering::Release);
         let mut next = metadata.clone();
         self.note_addresses(&mut next);
-        next.version = self.common_version(metadata.version);
+        next.version = self.common_version(metadata.version.max(VERSION_MIN));
         next.revision += u64::from(next.version != metadata.version);
         if let Some(change) = &change {
             next.change(change);
@@ -447,7 +444,7 @@ impl<P: Platform> Membership<P> {
 
     /// Returns the highest protocol version that all nodes support, using `assumed` for peers that have never
     /// connected.
-    pub(crate) fn common_version(&self, assumed: u32) -> u32 {
+    fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
         let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));
         planted!(P::current(), "gate_version_of_newest_node" => return versions.fold(self.links.own_version(), u32::max));
@@ -462,8 +459,7 @@ impl<P: Platform> Membership<P> {
         let _guard = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
 
-        // Older nodes do not report recovery, but accept entries only after all peers have answered their recovery
-        // requests.
+        // A node accepts entries only after all peers have answered its recovery requests.
         let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
         let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
         planted!(P::current(), "cluster_changes_during_bootstrap" => let have_recovered = true);
@@ -480,7 +476,7 @@ impl<P: Platform> Membership<P> {
         };
         let nodes = members.all().map(member).collect();
         let mut metadata = ClusterMetadata::bootstrap(
-            self.common_version(VERSION_WITH_REQUESTS),
+            self.common_version(VERSION_MIN),
             P::current().rand_u64().max(1),
             nodes,
             self.groups(),

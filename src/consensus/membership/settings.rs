@@ -7,7 +7,7 @@ use super::Failure;
 use super::address::{ListedNode, parse_list};
 use super::addresses::NodeAddresses;
 use super::node_list::NodeList;
-use crate::cluster::bus::format::VERSION;
+use crate::cluster::frames::format::VERSION;
 use crate::failure;
 
 /// The kind of application that a cluster runs. Nodes of different kinds reject each other.
@@ -41,6 +41,14 @@ impl Program {
         match self {
             Program::Server => VERSION,
             Program::Library => VERSION + 1,
+        }
+    }
+
+    /// Returns the entry in a node's status that the previous release lists unless it imitates a much older one.
+    pub fn newest_offer(self) -> &'static str {
+        match self {
+            Program::Server => "acl-corruption",
+            Program::Library => "typed-maps",
         }
     }
 

@@ -30,7 +30,7 @@ use std::sync::OnceLock;
 use super::address::ListedNode;
 use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Membership, Program};
-use crate::cluster::bus::format::Hello;
+use crate::cluster::frames::format::Hello;
 use crate::failure;
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;

@@ -637,10 +637,10 @@ impl<E: Env> GroupDriver<E> {
         );
 
         let applied = match &change {
-            None => self.group.machine.apply_with(batch, self.core.members()),
+            None => self.group.machine.apply(batch, self.core.members()),
             Some((_, members)) => {
                 let entries: Vec<Entry> = batch.iter().cloned().map(without_change).collect();
-                self.group.machine.apply_with(&entries, members)
+                self.group.machine.apply(&entries, members)
             }
         };
         match applied {

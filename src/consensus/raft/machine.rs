@@ -76,11 +76,14 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Applies committed entries atomically and in order. Entries with empty data are internal to Raft.
     ///
+    /// `members` is the membership as of the last entry. Store it in the same batch as the applied index, so that a crash
+    /// cannot separate the two.
+    ///
     /// # Errors
     /// If disk space or file descriptors run out, the caller retries. An I/O error stops the node.
-    fn apply(&self, entries: &[Entry]) -> Result<()>;
+    fn apply(&self, entries: &[Entry], members: &Members) -> Result<()>;
 
-    /// Returns whether [`apply_with`](Self::apply_with) stores the membership, which is required for membership
+    /// Returns whether [`apply`](Self::apply) stores the membership, which is required for membership
     /// changes.
     fn keeps_members(&self) -> bool {
         false
@@ -93,15 +96,6 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Fails on an I/O error.
     fn members(&self, _: Generation) -> Result<Option<Members>> {
         Ok(None)
-    }
-
-    /// Called in place of [`apply`](Self::apply), with the group's `members` as of the last entry. Store them in the
-    /// same batch as the applied index so that a crash cannot separate the two.
-    ///
-    /// # Errors
-    /// Same as [`apply`](Self::apply).
-    fn apply_with(&self, entries: &[Entry], _: &Members) -> Result<()> {
-        self.apply(entries)
     }
 
     /// Returns the next entry to propose from the writes staged in term `lead`. Called repeatedly until it returns

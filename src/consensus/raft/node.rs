@@ -101,7 +101,7 @@ impl NodeConfig {
 ///     fn applied(&self, _: Generation) -> aidb::Result<EntryId> {
 ///         Ok(EntryId::default())
 ///     }
-///     fn apply(&self, entries: &[Entry]) -> aidb::Result<()> {
+///     fn apply(&self, entries: &[Entry], _: &aidb_consensus::raft::Members) -> aidb::Result<()> {
 ///         for entry in entries {
 ///             self.count.fetch_add(entry.data.first().copied().unwrap_or(0).into(), Ordering::SeqCst);
 ///             self.applied.store(entry.mark.index, Ordering::SeqCst);
@@ -156,7 +156,7 @@ impl NodeConfig {
 ///     let counter = counters[number as usize - 1].clone();
 ///     let path = dir.path().join(number.to_string());
 ///     let config = NodeConfig { number: NodeId(number), nodes: 3, lanes: 1, log_bytes: 1 << 30 };
-///     Node::open(StdEnv, &path, config, Arc::new(net.clone()), vec![counter]).map(Arc::new)
+///     Node::open(StdEnv, &path, config, Arc::new(net.clone()), vec![counter], 0, None).map(Arc::new)
 /// };
 /// let nodes = vec![open(1)?, open(2)?, open(3)?];
 /// net.0.set(nodes.clone()).unwrap();
@@ -210,27 +210,14 @@ impl<E: Env> Node<E> {
     /// other. A node that lost its log rejoins after contacting all the others and catching up, unless the
     /// [membership](Self::set_target) has changed, in which case it must join under a new ID.
     ///
-    /// # Errors
-    /// Fails if the log is corrupt, belongs to another node or lacks entries that a state machine has applied, or on an
-    /// I/O error.
-    pub fn open(
-        env: E,
-        dir: &Path,
-        config: NodeConfig,
-        net: Arc<dyn Net>,
-        machines: Vec<Arc<dyn StateMachine>>,
-    ) -> Result<Node<E>> {
-        Node::open_with(env, dir, config, net, machines, 0, None)
-    }
-
-    /// Like [`open`](Self::open), but encrypts the log with this node's own `keys`. The last `later` groups are
-    /// deferred until [begin](Self::begin) is called and may be absent from the log. This lets a new version add groups
-    /// during a rolling upgrade, while some nodes do not know about them yet.
+    /// The log is encrypted with `keys`. The last `later` groups are deferred until [begin](Self::begin) is called, and
+    /// may be absent from the log.
     ///
     /// # Errors
-    /// Same as [`open`](Self::open). Also fails if an encryption key is missing.
+    /// Fails if the log is corrupt, belongs to another node or lacks entries that a state machine has applied, if an
+    /// encryption key is missing, or on an I/O error.
     #[inline(never)]
-    pub fn open_with(
+    pub fn open(
         env: E,
         dir: &Path,
         config: NodeConfig,

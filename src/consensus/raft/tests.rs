@@ -157,10 +157,6 @@ impl StateMachine for Numbers {
         Ok(())
     }
 
-    fn apply(&self, _: &[Entry]) -> Result<()> {
-        unreachable!("members are recorded")
-    }
-
     fn keeps_members(&self) -> bool {
         true
     }
@@ -170,7 +166,7 @@ impl StateMachine for Numbers {
         Ok(self.history.lock().members_at(index))
     }
 
-    fn apply_with(&self, entries: &[Entry], members: &Members) -> Result<()> {
+    fn apply(&self, entries: &[Entry], members: &Members) -> Result<()> {
         let mut history = self.history.lock();
         let mut state = self.state.lock();
         if state.full_generation.is_some_and(|full| state.generation == Some(full)) {
@@ -319,7 +315,7 @@ impl Cluster {
         let nodes = if number > 3 { 0 } else { 3 };
         let member = NodeConfig { number: NodeId(number), nodes, lanes: 2, log_bytes: LOG_BYTES };
         let machines = numbers.iter().map(|numbers: &Arc<Numbers>| numbers.clone() as Arc<dyn StateMachine>);
-        let node = Node::open(env, Path::new("raft"), member, net, machines.collect()).unwrap();
+        let node = Node::open(env, Path::new("raft"), member, net, machines.collect(), 0, None).unwrap();
         assert!(!node.lacks_data(), "the log was cut too far");
         (node, numbers)
     }

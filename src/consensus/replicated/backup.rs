@@ -18,7 +18,6 @@ use super::storage::continuity::{continue_after_restore, save_marks};
 use super::storage::expiry::{deadline_of, put_deadline, stored_number};
 use super::storage::versions::lease_ttl_ms;
 use super::supervisor::Shared;
-use super::typed::catalog::check_compatibility;
 use super::typed::format::{MAP_KEYS, MARKER, RECORD_KEYS, map_of_record, record_key, row_prefix};
 use super::typed::reserved::{check_untyped, has_maps};
 use super::{Revision, Scan, View};
@@ -26,7 +25,6 @@ use crate::cluster::{Bootstrap, Stopped, TYPED_MAPS_KEY};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
-use aidb_engine::Release;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
 use aidb_engine::lsm::db_iter::bounds::Bounds;
@@ -152,9 +150,8 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
     }
 
     create::<P>(&dir, |partial| {
-        // Like any backup, this one keeps full WAL frames, so that it can still be restored after a downgrade.
-        let compatible_with = Some(Release::V0_4_0);
-        let unsynced = Options { durability: Durability::Buffered, compatible_with, ..backup_options(options) };
+        // Like any backup, this one has full WAL frames.
+        let unsynced = Options { durability: Durability::Buffered, keeps_wal_layout: true, ..backup_options(options) };
         let engine = Engine::open_in(env, partial, unsynced)?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
             match remaining.key_ttl(&key)? {
@@ -168,7 +165,7 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         engine.flush()?;
         engine.close()?;
         record_rollback(engine.env(), partial)?;
-        save_marks::<P>(view, partial, options)
+        save_marks::<P>(view, partial)
     })
 }
 
@@ -213,7 +210,6 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         maps.extend(ExternalRecord::of_local(&source, &name)?.map(|record| (name, record)));
     }
     if !maps.is_empty() {
-        check_compatibility(shared.options.compatible_with)?;
         check_untyped(source.prefix(without_prefix(MAP_KEYS.0)).next().is_some(), || Ok(true))?;
     }
 
@@ -232,7 +228,7 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
             store.write(&mut batch)?;
             restore_rows(&source.keyspace(name)?, &row_prefix(name), &*store)?;
         }
-        let first_index = continue_after_restore::<P>(&*store, backup, &shared.options)?;
+        let first_index = continue_after_restore::<P>(&*store, backup)?;
         let log_bytes = shared.cluster.log_bytes;
         bootstrap
             .finish_at(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes }, Some(first_index))

@@ -15,10 +15,9 @@
 //! | 6 | index of a current view | |
 //! | 7 | write with TTLs | like 2, with each value prefixed by its TTL (8) or [`NEVER`] |
 //!
-//! An empty ASK frame signals that the sender has waiting readers. That frame, request 7 and [`Verdict::Queued`] are
-//! only sent to nodes that support [`VERSION_WITH_EXPIRY`].
+//! An empty ASK frame signals that the sender has waiting readers.
 //!
-//! Release 0.2.0 adds the calls below. A `revision` is a cluster ID (8), an index (8) and a write count (4).
+//! A `revision` is a cluster ID (8), an index (8) and a write count (4).
 //!
 //! A command whose name is the byte `ff`, which is not valid UTF-8, carries an [`Operation`] as its argument:
 //!
@@ -28,8 +27,8 @@
 //! | 2 | grant | TTL (8), maybe: lock name, slice: value, only if free (1) | a [`Granted`]; empty if the lock is held |
 //! | 3 | revoke | lease (8) | |
 //!
-//! Since 0.3.0, a grant for a lock carries its *owner* in the command's `call_once` field: the identity of the node's
-//! directory (8) and a random number that identifies the process (8). A 0.2.0 leader ignores that field.
+//! A grant for a lock carries its *owner* in the command's `call_once` field: the identity of the node's
+//! directory (8) and a random number that identifies the process (8).
 //!
 //! A [`Check`] is a negation flag (1), the key as a slice, and a predicate: 1 exists; 2 equals, with the value as a
 //! slice; 3 created at, 4 modified at or 5 unchanged since, with a revision; or 6 lease is live, with the lease (8).
@@ -39,7 +38,7 @@
 //! | `k` | the value | the value |
 //! | `v` | the value with its revisions | slice: its [`KeyVersion`]; the value |
 //! | `w` | renewal of the leases (8 each) that follow | those of them that have ended (8 each) |
-//! | `x` (0.3.0) | the locks left by earlier processes of the owner that follows | their leases (8 each) |
+//! | `x` | the locks left by earlier processes of the owner that follows | their leases (8 each) |
 //!
 //! The reply to request 6 is an index (8), followed by a time (8) if the view must hide keys that have expired by then.
 //!
@@ -69,7 +68,7 @@
 //!
 //! [Typed maps](super::typed::format) use some of the user keys, and the command name `fe`.
 //!
-//! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`, and 0.2.0 ignores owners.
+//! The keys from `u` on need release 0.2.0. Locks from before 0.3.0 have no owner.
 //!
 //! A backup's `REVISION` file holds the next log index (8), the last lease ID (8) and a hash of both (8).
 //!
@@ -153,14 +152,10 @@ pub(crate) const TTL_OF_ENDED: u64 = 0;
 
 /// Sentinel deadline or TTL for a key that never expires.
 pub const NEVER: u64 = u64::MAX;
-/// The first protocol version that supports key expiry.
-pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 /// The feature required by a map with TTLs. An older leader would never expire keys.
 pub(crate) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
 /// The feature required by a map with key revisions, leases or locks. An older leader would not maintain them.
 pub(crate) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
-/// Locks record their owner. This needs no format marker, because an older leader just lets such locks expire.
-pub(crate) const LOCK_OWNERS: Need<'static> = Need { release: Release::V0_3_0, feature: "lock-owners" };
 
 /// Returns the error for bytes that this version cannot read.
 pub(crate) fn malformed(what: &str) -> Error {
@@ -430,17 +425,6 @@ impl<'a> Request<'a> {
             request_kind::EXPIRING => Request::Expiring(from.slice()?),
             _ => return None,
         })
-    }
-
-    /// Returns the feature that the leader must support to execute an encoded request.
-    pub(crate) fn need(encoded: &[u8]) -> Option<Need<'static>> {
-        match Request::take(&mut Decoder::new(encoded))? {
-            Request::Expiring(_) => Some(EXPIRY),
-            Request::Command { name: OPERATION, .. } => Some(LEASES),
-            request if Lookup::is_for_orphans(request) => Some(LOCK_OWNERS),
-            Request::Get(key) if !key.starts_with(USER_KEYS.0) => Some(LEASES),
-            _ => None,
-        }
     }
 
     /// Returns the lock owner specified in the request, if any.

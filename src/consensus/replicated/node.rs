@@ -18,12 +18,11 @@ use super::leases::renewals::Renewals;
 use super::storage::continuity::continue_after_recovery;
 use super::storage::expiry::stored_number;
 use super::supervisor::Shared;
-use super::typed::catalog::{MAPS_FEATURE, check_compatibility};
 use super::typed::open::{LocalReplica, OpenMaps};
 use super::watch::feed::{Feed, Promptness};
 use super::{Cluster, Revision, View};
-use crate::cluster::bus::format::{FrameKind, Status};
 use crate::cluster::format::{APPLIED, Applied};
+use crate::cluster::frames::format::{FrameKind, Status};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
 use crate::failure;
 use crate::membership::address::ListedNode;
@@ -37,12 +36,10 @@ use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
 use aidb_engine::base::coding::get_u64;
-use aidb_engine::base::release::{Need, Release};
 use aidb_engine::base::{Error, ErrorKind, Result};
 use aidb_engine::env::file_check::exists;
 use aidb_engine::env::{Disk, EnvJoin, Mutex, Net, NodeId};
 use aidb_engine::lsm::{Durability, Options};
-use aidb_engine::planted;
 use aidb_engine::store::Store;
 
 /// Index of the group that holds the map. The meta group follows it.
@@ -135,9 +132,7 @@ impl<P: Platform> MapNode<P> {
                 log_bytes: cluster.log_bytes,
                 applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
             };
-            recovery
-                .run(&|store, last, _| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
-                .map_err(io_error)?;
+            recovery.run(&|store, last, _| continue_after_recovery::<P>(store, last).map(Some)).map_err(io_error)?;
         }
 
         let founders =
@@ -369,67 +364,6 @@ impl<P: Platform> MapNode<P> {
         Ok(View { store: Ok(data), revision, maps: self.maps.clone() })
     }
 
-    /// Returns the protocol version usable with `node`, as of its last connection.
-    pub(crate) fn protocol_with(&self, node: NodeId) -> u32 {
-        let own = self.cluster.compatible_with.unwrap_or(Release::CURRENT).protocol();
-        own.min(self.membership.links.last_version(node).unwrap_or(own))
-    }
-
-    /// Returns whether this node and a peer both support a feature at the protocol versions they advertise.
-    pub(crate) fn has(&self, node: NodeId, need: Need<'_>) -> bool {
-        self.protocol_with(node) >= need.release.protocol()
-    }
-
-    /// Returns the error for a feature that this node or another one [lacks](Self::has).
-    pub(crate) fn lacks(&self, node: NodeId, need: Need<'_>) -> Error {
-        let feature = feature_name(need);
-        let release = need.release;
-        if let Some(limit) = self.cluster.compatible_with.filter(|limit| *limit < release) {
-            return Error::invalid_argument(format_args!(
-                "{feature} need release {release}, and Options::compatible_with is {limit}: open the node without it"
-            ));
-        }
-
-        let address = self.membership.links.members().address(node).map(ToString::to_string).unwrap_or_default();
-        Error::invalid_argument(format_args!(
-            "{address} runs a release without {feature}, or has Options::compatible_with set: upgrade all nodes first"
-        ))
-    }
-
-    /// Fails unless all nodes support a feature. The error is `NotLeader` if the call should be retried.
-    pub(crate) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
-        let membership = &self.membership;
-        // Older nodes are already rejected once the map contains data that requires this release.
-        if membership.node.engine().needed_release().is_some_and(|needed| needed >= need.release) {
-            return Ok(());
-        }
-        if let Some(node) = membership.links.members().all().find(|node| !self.has(*node, need)) {
-            return Err(self.lacks(node, need));
-        }
-
-        // Rely on the metadata for nodes that have not connected yet.
-        let recorded = membership.metadata().map(|metadata| metadata.version);
-        if membership.common_version(recorded.unwrap_or(0)) < need.release.protocol() {
-            let is_loading = recorded.is_none() && membership.links.cluster() != 0;
-            planted!(P::current(), "replicated_rejected_before_metadata" => let is_loading = false);
-            if is_loading {
-                // The metadata exists, but has not been applied since this node started.
-                return Err(Error::not_leader());
-            }
-            let feature = feature_name(need);
-            return Err(Error::invalid_argument(format_args!(
-                "a node that is not connected may run a release without {feature}: upgrade and start all nodes first"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Prepares to write a feature's data by checking that all nodes support it and adding its format marker.
-    pub(crate) fn admit(&self, need: Need<'_>) -> Result<()> {
-        self.check_all_have(need)?;
-        self.membership.node.engine().require(need)
-    }
-
     /// Returns a value that changes when the connection to a node does.
     pub(crate) fn connection(&self, to: NodeId) -> Option<u64> {
         let links = &self.membership.links;
@@ -486,17 +420,6 @@ impl<P: Platform> MapNode<P> {
             let Some(answer) = shared.reads.receive(answer) else { return };
             shared.keeper.receive(&answer);
         });
-    }
-}
-
-/// Returns a feature's name for use in error messages.
-fn feature_name(need: Need<'_>) -> &str {
-    if need == EXPIRY {
-        "keys that expire"
-    } else if need == LEASES {
-        "leases and revisions of keys"
-    } else {
-        need.feature
     }
 }
 
@@ -557,8 +480,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn status(&self) -> Status {
-        let feature = check_compatibility(self.cluster.compatible_with).ok().map(|()| (MAPS_FEATURE.to_owned(), 1));
-        Status { settings: feature.into_iter().collect(), ..Status::default() }
+        Status { settings: [(Program::Library.newest_offer().to_owned(), 1)].into(), ..Status::default() }
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {

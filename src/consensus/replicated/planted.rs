@@ -24,8 +24,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
     ("replicated_overdue_key_seen", "a call sees an expired key that waits for its removal"),
     ("replicated_clock_dispute_ignored", "a TTL that is set while one of two clocks is slow ends when a third arrives"),
-    ("replicated_deadline_before_metadata", "a TTL that is set just after a restart ignores a clock dispute"),
-    ("replicated_rejected_before_metadata", "the first put with a TTL is rejected just after a restart"),
     ("replicated_revision_kept", "a put leaves the revision of its key as it was"),
     ("replicated_lease_not_restarted", "a new leader does not restart the lease timers"),
     ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),

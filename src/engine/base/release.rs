@@ -4,12 +4,14 @@ use super::{Error, Result};
 use std::fmt;
 use std::str::FromStr;
 
-/// A release that a database can [stay compatible with](crate::Options::compatible_with). Newer releases compare
-/// greater.
+/// A release of AiDb. Newer releases compare greater.
+///
+/// Format markers may name any of them, but a database can [stay compatible](crate::Options::compatible_with) only with
+/// the [previous one](Release::PREVIOUS).
 ///
 /// ```
 /// # use aidb_engine as aidb;
-/// let release: aidb::Release = "0.1.1".parse()?;
+/// let release: aidb::Release = "0.5.0".parse()?;
 /// assert!(release < aidb::Release::CURRENT);
 /// # Ok::<(), aidb::Error>(())
 /// ```
@@ -35,6 +37,8 @@ pub enum Release {
 impl Release {
     /// The release of this library.
     pub const CURRENT: Release = Release::V0_6_0;
+    /// The oldest release that you can downgrade to, or run in one cluster with this one.
+    pub const PREVIOUS: Release = Release::V0_5_0;
     pub(super) const ALL: [Release; 7] = [
         Release::V0_1_0,
         Release::V0_1_1,
@@ -45,27 +49,26 @@ impl Release {
         Release::V0_6_0,
     ];
 
-    /// Returns this release's cluster protocol version.
+    /// Returns the cluster protocol version that a node must speak to read this release's formats.
     #[doc(hidden)]
     pub const fn protocol(self) -> u32 {
         match self {
-            Release::V0_1_0 => 6,
-            Release::V0_1_1 => 7,
-            Release::V0_2_0 => 8,
-            // Later nodes announce their additions in their status instead.
-            Release::V0_3_0 | Release::V0_4_0 | Release::V0_5_0 | Release::V0_6_0 => 9,
+            Release::V0_6_0 => 10,
+            _ => 9,
         }
     }
 
-    /// Returns the earliest release that speaks `protocol`. Protocol versions before 7 all map to 0.1.0.
+    /// Fails if this release is too old to stay compatible with.
     #[doc(hidden)]
-    pub const fn of_protocol(protocol: u32) -> Release {
-        match protocol {
-            ..=6 => Release::V0_1_0,
-            7 => Release::V0_1_1,
-            8 => Release::V0_2_0,
-            9.. => Release::V0_3_0,
+    pub fn check_supported(self) -> Result<()> {
+        let previous = Release::PREVIOUS;
+        if self < previous {
+            return Err(Error::invalid_argument(format_args!(
+                "compatible-with (Options::compatible_with) is {self}, but a downgrade reaches back only to \
+                 {previous}: remove that setting, or change it to {previous}"
+            )));
         }
+        Ok(())
     }
 
     fn number(self) -> &'static str {

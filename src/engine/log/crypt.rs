@@ -329,12 +329,16 @@ pub fn assign_key(keys: Option<&KeyRing>, header: &mut SegmentHeader) -> Option<
 pub(super) fn assign_key_by_id(keys: Option<&KeyRing>, key_id: u32, header: &mut SegmentHeader) -> Option<SegmentKey> {
     header.key_id = 0;
     header.key_check = [0; KEY_CHECK_BYTES];
+    // The caller chooses the layout after the key, because only plain segments can be compact.
+    if header.is_compact() {
+        header.version = FormatVersion::V1;
+    }
     if key_id == 0 {
         return None;
     }
     let master = keys.and_then(|ring| ring.master(key_id));
     header.key_id = key_id;
-    header.version = header.version.max(FormatVersion::lowest(false, true));
+    header.version = FormatVersion::V2;
     let key = SegmentKey::derive(master.expect("a segment under this key was read"), &KeyScope::of_segment(header));
     header.key_check = key.check;
     Some(key)

@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | 0 | 4 | CRC-32C of bytes 4..256 |
 //! | 4 | 7 | magic `AiDbLog` |
-//! | 11 | 1 | [`FormatVersion`], or 3 |
+//! | 11 | 1 | [`FormatVersion`] |
 //! | 12 | 4 | flags, 0 |
 //! | 16 | 16 | log id: random, the same in every segment of a log |
 //! | 32 | 8 | segment number, 1 for the first, the file's name |
@@ -92,11 +92,6 @@ pub const TAG_BYTES: usize = 16;
 pub const KEY_CHECK_BYTES: usize = 8;
 /// Flag bit that indicates an authentication tag after the payload.
 const FLAG_TAGGED: u8 = 2;
-/// The version byte of a segment that may hold compact frames.
-const COMPACT_VERSION: u8 = 3;
-/// Represents [`COMPACT_VERSION`] in a decoded header, because neither [`FormatVersion`] nor [`SegmentHeader`] can grow
-/// without breaking applications. It is never stored, and no other valid header has a key check without a key.
-const COMPACT_KEY_CHECK: [u8; KEY_CHECK_BYTES] = *b"compact\0";
 /// The magic number, which follows the segment header checksum.
 pub const MAGIC: [u8; 7] = *b"AiDbLog";
 
@@ -114,19 +109,18 @@ pub enum FormatVersion {
     V1 = 1,
     /// Adds encryption (tagged frames, the key ID and the key check value) and segment footers.
     V2 = 2,
+    /// Version 1 with compact frames, for the engine's WAL. It has no encryption.
+    V3 = 3,
 }
 
 impl FormatVersion {
-    /// The newest format version of the record log. Version 3 of the engine's WAL decodes as [`V1`](Self::V1).
-    pub const CURRENT: FormatVersion = FormatVersion::V2;
-
     /// Returns the lowest version that has the features a segment needs.
     pub fn lowest(footer: bool, encrypted: bool) -> FormatVersion {
         if footer || encrypted { FormatVersion::V2 } else { FormatVersion::V1 }
     }
 
     fn decode(byte: u8) -> Option<FormatVersion> {
-        [FormatVersion::V1, FormatVersion::V2].into_iter().find(|version| *version as u8 == byte)
+        [FormatVersion::V1, FormatVersion::V2, FormatVersion::V3].into_iter().find(|version| *version as u8 == byte)
     }
 }
 
@@ -248,10 +242,9 @@ impl SegmentHeader {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         out[4..11].copy_from_slice(&MAGIC);
-        let key_check = if self.is_compact() { [0; KEY_CHECK_BYTES] } else { self.key_check };
-        let is_plain = self.key_id == 0 && key_check == [0; KEY_CHECK_BYTES];
-        assert!(is_plain || self.version >= FormatVersion::V2, "version 1 has no keys");
-        out[11] = self.version_number();
+        let is_plain = self.key_id == 0 && self.key_check == [0; KEY_CHECK_BYTES];
+        assert!(is_plain || self.version == FormatVersion::V2, "only version 2 has keys");
+        out[11] = self.version as u8;
         out[16..32].copy_from_slice(&self.log_id);
         let numbers = [self.segment_no, self.base_lsn, self.base_id, self.base_ts, self.epoch];
         for (field, number) in out[32..72].as_chunks_mut().0.iter_mut().zip(numbers) {
@@ -261,7 +254,7 @@ impl SegmentHeader {
         out[72..76].copy_from_slice(&self.key_id.to_le_bytes());
         out[80..96].copy_from_slice(&self.salt);
         out[96..104].copy_from_slice(&self.first_no.to_le_bytes());
-        out[104..112].copy_from_slice(&key_check);
+        out[104..112].copy_from_slice(&self.key_check);
         let crc = crc32c(&[], &[&out[4..HEADER_CHECKED_BYTES]]);
         out[..4].copy_from_slice(&crc.to_le_bytes());
         out
@@ -283,14 +276,11 @@ impl SegmentHeader {
             return Err(Fault::Magic);
         }
 
-        let version = match checked[11] {
-            COMPACT_VERSION => FormatVersion::V1,
-            byte => FormatVersion::decode(byte).ok_or(Fault::Version(byte))?,
-        };
+        let version = FormatVersion::decode(checked[11]).ok_or(Fault::Version(checked[11]))?;
         let mut key_fields = checked[72..76].iter().chain(&checked[104..112]);
         let mut unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
         let is_set = |byte: &u8| *byte != 0;
-        if unused.any(is_set) || (version == FormatVersion::V1 && key_fields.any(is_set)) {
+        if unused.any(is_set) || (version != FormatVersion::V2 && key_fields.any(is_set)) {
             return Err(Fault::Reserved);
         }
 
@@ -317,26 +307,21 @@ impl SegmentHeader {
         if !in_order || check_without_key || !header.base_lsn.is_multiple_of(ALIGN) || is_too_large {
             return Err(Fault::Contradiction);
         }
-        Ok(if checked[11] == COMPACT_VERSION { header.with_compact_frames() } else { header })
+        Ok(header)
     }
 
     /// Returns true if the segment may hold compact frames.
     #[inline]
     pub(crate) fn is_compact(&self) -> bool {
-        self.key_id == 0 && self.key_check == COMPACT_KEY_CHECK
+        self.version == FormatVersion::V3
     }
 
     /// Returns this header in version 3, or unchanged if the segment is encrypted.
     pub(super) fn with_compact_frames(self) -> SegmentHeader {
         match self.key_id {
-            0 => SegmentHeader { version: FormatVersion::V1, key_check: COMPACT_KEY_CHECK, ..self },
+            0 => SegmentHeader { version: FormatVersion::V3, ..self },
             _ => self,
         }
-    }
-
-    /// Returns the stored version number.
-    pub fn version_number(&self) -> u8 {
-        if self.is_compact() { COMPACT_VERSION } else { self.version as u8 }
     }
 
     /// Attempts a single-byte repair, for diagnosing corruption. If exactly one such change to `bytes` passes the
@@ -368,7 +353,7 @@ impl SegmentHeader {
     /// user frame in an encrypted segment.
     pub fn admit(&self, frame: &FrameHeader) -> Result<(), Fault> {
         match frame.tagged {
-            true if self.version < FormatVersion::V2 => Err(Fault::Reserved),
+            true if self.version != FormatVersion::V2 => Err(Fault::Reserved),
             true if !frame.kind.is_callers() => Err(Fault::Contradiction),
             false if self.key_id != 0 && frame.kind.is_callers() => Err(Fault::NotEncrypted),
             _ => Ok(()),

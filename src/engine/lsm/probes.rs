@@ -51,7 +51,6 @@ pub const MARKS: &[&str] = &[
     "lsm.value_collected",
     "lsm.value_separated",
     "lsm.wal_compact",
-    "lsm.wal_downgraded",
     "lsm.wal_replayed",
     "lsm.write_delay",
     "lsm.write_refused",

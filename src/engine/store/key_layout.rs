@@ -19,6 +19,8 @@ pub enum Zone {
     Expiry = 3,
     /// Hashes by earliest field expiry.
     Fields = 4,
+    /// The name index, whose keys have no slot.
+    Name = 5,
 }
 
 /// Number of slots.

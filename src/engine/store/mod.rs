@@ -64,11 +64,9 @@ impl Readers {
 /// The other nodes that receive a store's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Peers {
-    /// The store is not part of a cluster.
+    /// The store is not part of a running cluster. One that starts from this data rejects nodes that cannot read it.
     #[default]
     None,
-    /// A cluster will be bootstrapped from this data, and will reject nodes that cannot read it.
-    Future,
     /// The cluster is running, but its nodes' releases are unknown.
     Unknown,
     /// All nodes support this protocol version.

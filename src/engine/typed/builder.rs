@@ -21,9 +21,6 @@ use std::sync::Arc;
 /// A migration or an index build needs the map to itself, so it must have no live handle, iterator or watch. Other maps
 /// stay available, and untyped writes to this one fail meanwhile. Snapshots, transactions and batches from before a
 /// migration fail when they use the map, as do read-only handles after a [`refresh`](ReadOnly::refresh).
-///
-/// Versions above 1 and indexes are refused while [`compatible_with`](crate::Options::compatible_with) is 0.3.0 or
-/// earlier.
 #[must_use = "call `open`, or pass it to `upgrade`"]
 pub struct MapBuilder<'a, D, K, V, C, const INDEXED: bool> {
     db: D,

@@ -1,9 +1,7 @@
 //! Migrations, moves, drops, and the calls that read a row before they write it.
 
 use crate::base::fixtures::read_golden;
-use crate::{
-    DB, Error, ErrorKind, Index, KeyspaceOptions, Map, MapDef, Release, Result, TransactionOptions, WriteBatch,
-};
+use crate::{DB, Error, ErrorKind, Index, KeyspaceOptions, Map, MapDef, Result, TransactionOptions, WriteBatch};
 use std::time::Duration;
 
 const V1: MapDef<u32, u32> = MapDef::new("map");
@@ -156,18 +154,6 @@ fn only_an_unused_map_of_the_given_version_is_dropped() {
     assert!(db.map(V3).unwrap().is_empty().unwrap());
     db.keyspace("copy", KeyspaceOptions::default()).unwrap();
     assert_fails(db.drop_map(COPY), "is not a map");
-}
-
-#[test]
-fn compatible_with_refuses_what_the_release_could_not_open() {
-    let db = DB::builder_in_memory().compatible_with(Release::V0_3_0).open().unwrap();
-    db.map(V1.version(1)).unwrap();
-    let seq = db.visible_seq();
-    assert_fails(to_v2(&db), "compatible_with");
-    assert_fails(db.map(COPY.version(2)), "compatible_with");
-    assert_fails(db.migrate(V1).with(BY_VALUE).open(), "compatible_with");
-    assert_fails(move_rows(&db, i64::from), "compatible_with");
-    assert_eq!((db.visible_seq(), db.keyspaces()), (seq, vec!["map".into()]));
 }
 
 #[test]

@@ -12,7 +12,6 @@ use super::record::{self, MapRecord};
 use super::shape::Shape;
 use super::upgrade::{self, RowMerge, RustType, Step};
 use super::{Indexed, IndexedMap, Map, MapContext, MapView};
-use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
 use crate::lsm::version_keyspace_name;
@@ -94,15 +93,10 @@ impl MapRequest<'_> {
     }
 
     /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
-    pub(super) fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
-        let name = &self.types.name;
+    pub(super) fn validate(&self) -> Result<()> {
         self.types.validate()?;
-        if self.types.version() > 1 {
-            check_compatibility(db, name, "a version above 1")?;
-        }
         if let Some(schema) = &self.indexes {
             schema.validate()?;
-            check_compatibility(db, name, "an index")?;
         }
         Ok(())
     }
@@ -142,17 +136,6 @@ impl<E: Env> ReadOnly<E> {
         let (Ok(rows), Ok(catalog)) = (db.keyspace(name), db.keyspace(CATALOG_KEYSPACE)) else { return Ok(None) };
         Ok(MapRecord::read(&catalog, name, rows.keyspace_id())?
             .map_or(rows.recorded_version(), MapRecord::live_version))
-    }
-}
-
-/// Fails if the database must stay readable by a release that would refuse a map with `feature`.
-pub(super) fn check_compatibility<E: Env>(db: &Engine<E>, name: &str, feature: &str) -> Result<()> {
-    match db.compatible_with() {
-        Some(release) if release <= Release::V0_3_0 => Err(Error::invalid_argument(format_args!(
-            "map {name:?} cannot use {feature}, because release {release} could no longer open it; remove \
-             `compatible_with` once you do not need to downgrade"
-        ))),
-        _ => Ok(()),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::format::decode_exact;
 use super::*;
 use crate::base::fixtures::read_golden;
-use crate::{DB, Error, ErrorKind, KeyspaceOptions, Readable, Release, Result, TransactionOptions, WriteBatch};
+use crate::{DB, Error, ErrorKind, KeyspaceOptions, Readable, Result, TransactionOptions, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
@@ -91,7 +91,7 @@ fn ranges_match_a_btree_set_in_both_directions() {
 #[test]
 fn a_map_rejects_other_types_until_it_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
-    let builder = DB::builder(&dir).compatible_with(Release::V0_2_0);
+    let builder = DB::builder(&dir);
     builder.clone().open().unwrap().map(NAMES).unwrap().put(&1, "Ada").unwrap();
 
     let signed = MapDef::<i64, String>::new("names");

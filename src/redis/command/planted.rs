@@ -40,7 +40,7 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_list_end_stale", "a cached list end keeps a replaced element"),
     ("cmd_open_page_stale", "a sorted set's cached end page misses new entries"),
     ("cmd_page_copied_short", "a fragmented sorted set page is copied without its first entry"),
-    ("cmd_patches_skip_gate", "collection patches are written without a feature check or format marker"),
+    ("cmd_patches_skip_gate", "collection patches are written without a format marker"),
     ("cmd_result_before_expiry", "a stored result is logged before the expiry of the key that it replaces"),
     ("cmd_sample_stale", "random sampling returns a cached member that was removed from the set"),
     ("cmd_stretch_miscounted", "an element pushed into an unevenly spaced list segment is not counted"),

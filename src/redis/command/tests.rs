@@ -3,6 +3,7 @@
 
 use crate::command::CommandFn;
 use crate::command::db::{Batch, Context, Databases, Executed, Maintained, Plan};
+use crate::command::model::failure::Stopped;
 use crate::command::model::format::{Encoding, Zone};
 use crate::command::store::{EngineStore, MemoryStore, Store};
 use crate::command::testing::{TestStore, called, execute, split};
@@ -97,7 +98,9 @@ impl Client {
                 out.ok();
             } else {
                 match called(args) {
-                    Ok(_) => assert_ne!(execute(&mut batch, self.db, args, &mut out), Executed::Unlocked),
+                    Ok(_) => {
+                        assert_ne!(execute(&mut batch, self.db, args, &mut out), Executed::Stopped(Stopped::Locks))
+                    }
                     Err(text) => out.error(text),
                 }
             }

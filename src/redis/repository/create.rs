@@ -48,7 +48,7 @@ pub struct BackupSource<'s, E: Env> {
     pub users: Vec<u8>,
 }
 
-/// Server-supplied metadata for a backup.
+/// What the server supplies for a backup besides its data.
 #[derive(Default)]
 pub struct BackupContext {
     /// The server's storage settings.
@@ -56,9 +56,14 @@ pub struct BackupContext {
     /// The number of the last backup that the server wrote to this target, or 0 if none. A target that has neither that
     /// backup nor a later one is assumed to be the wrong target, and is rejected.
     pub last_number: u64,
+    /// Checked between pieces. The backup fails once it returns true.
+    pub is_cancelled: Option<Box<dyn Fn() -> bool>>,
+    /// Once this returns true, the backup releases its source and fails, even if a request to the target hangs.
+    pub is_abandoned: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 /// The result of a successful backup.
+#[derive(Debug)]
 pub struct CreatedBackup {
     /// The backup's manifest.
     pub manifest: BackupManifest,
@@ -86,19 +91,7 @@ struct Upload<E: Env> {
 type SharedPieces = BTreeMap<(String, usize), StoredPiece>;
 
 impl<E: Env> Repository<E> {
-    /// Like [`create_with`](Self::create_with), but uses the default context.
-    ///
-    /// # Errors
-    /// Same as `create_with`.
-    pub fn create(
-        &self,
-        source: BackupSource<'_, E>,
-        is_cancelled: impl Fn() -> bool + 'static,
-    ) -> Result<BackupManifest> {
-        self.create_with(source, BackupContext::default(), is_cancelled).map(|created| created.manifest)
-    }
-
-    /// Creates a backup of `source`, checking `is_cancelled` between pieces.
+    /// Creates a backup of `source`.
     ///
     /// # Errors
     /// Fails on a storage error, a corrupt table, or a concurrent backup by another process. Earlier backups are
@@ -106,36 +99,13 @@ impl<E: Env> Repository<E> {
     ///
     /// # Durability
     /// The backup survives a power loss once this returns. An earlier crash leaves it either complete or absent.
-    pub fn create_with(
-        &self,
-        source: BackupSource<'_, E>,
-        context: BackupContext,
-        is_cancelled: impl Fn() -> bool + 'static,
-    ) -> Result<CreatedBackup> {
-        self.create_through(self.clone(), source, context, Box::new(is_cancelled))
-    }
+    pub fn create(&self, source: BackupSource<'_, E>, context: BackupContext) -> Result<CreatedBackup> {
+        // Requests can be abandoned for as long as this holds `source`.
+        let mut target = self.clone();
+        if let Some(is_abandoned) = context.is_abandoned {
+            target.storage = Arc::new(Abandonable { env: self.env.clone(), storage: target.storage, is_abandoned });
+        }
 
-    /// Like [`create_with`](Self::create_with), but releases `source` and fails once `is_abandoned` returns true, even
-    /// if a request to the target hangs.
-    pub fn create_unless_abandoned(
-        &self,
-        source: BackupSource<'_, E>,
-        context: BackupContext,
-        is_cancelled: Box<dyn Fn() -> bool>,
-        is_abandoned: Box<dyn Fn() -> bool + Send + Sync>,
-    ) -> Result<CreatedBackup> {
-        let storage = Arc::new(Abandonable { env: self.env.clone(), storage: self.storage.clone(), is_abandoned });
-        self.create_through(Repository { storage, ..self.clone() }, source, context, is_cancelled)
-    }
-
-    /// Creates a backup, and accesses the repository through `target` for as long as it holds `source`.
-    fn create_through(
-        &self,
-        target: Repository<E>,
-        source: BackupSource<'_, E>,
-        context: BackupContext,
-        is_cancelled: Box<dyn Fn() -> bool>,
-    ) -> Result<CreatedBackup> {
         if context.last_number == 0 {
             self.create_dir()?;
         }
@@ -143,7 +113,7 @@ impl<E: Env> Repository<E> {
         let (newest, number) = target.take_over(&inventory.pieces, context.last_number)?;
         let mut upload = Rc::new(Upload {
             repository: target,
-            is_cancelled,
+            is_cancelled: context.is_cancelled.unwrap_or_else(|| Box::new(|| false)),
             guard: match source.engine {
                 Some(engine) if !self.is_remote() => engine.export_guard(),
                 _ => ExportGuard::default(),

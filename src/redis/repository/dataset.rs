@@ -21,7 +21,7 @@
 //! Readers ignore fields that they do not know. The file is replaced atomically, so it is never torn.
 
 use crate::persistence::append_only::load::LogEnd;
-use crate::replication::ReplicationId;
+use crate::psync::ReplicationId;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::{Env, read_file, write_file_atomic};
 use std::fmt;

@@ -22,7 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::saved_history::PASSWORD_HISTORY_FILE;
-use crate::replication::disk::remove_files;
+use crate::psync::disk::remove_files;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::{DirEntry, Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
 use aidb_engine::log::KeyRing;
@@ -64,10 +64,9 @@ impl fmt::Display for Uncovered {
                 (path, "has writes from before the last change of keys: delete it while no server uses it")
             }
             Uncovered::Unreadable(path) => (path, "cannot be decrypted: add its key to the key file, or delete it"),
-            Uncovered::RestoredUsers(path) => (
-                path,
-                "is not encrypted yet: start the server with neither compatible-with nor this file as its aclfile",
-            ),
+            Uncovered::RestoredUsers(path) => {
+                (path, "is not encrypted yet: start the server without this file as its aclfile")
+            }
             Uncovered::Leftovers(path) => {
                 (path, "has files that are not encrypted again: delete it once you no longer need them")
             }

@@ -49,6 +49,8 @@ pub struct RestorePlan<'p> {
     pub files: Vec<(&'p str, Vec<u8>)>,
     /// Whether the directory may already contain unrelated files. Engine files are never allowed.
     pub allows_others: bool,
+    /// The release that must be able to open the directory. The restore fails if a key needs a later one.
+    pub compatible_with: Option<Release>,
 }
 
 /// Returns whether a file name taken from a backup is safe to create: it must be a plain name that is not reserved.
@@ -78,19 +80,6 @@ impl<E: Env> OpenBackup<E> {
     /// # Durability
     /// The directory survives a power loss once this returns.
     pub fn restore(&self, plan: &RestorePlan<'_>, progress: Progress<'_>) -> Result<u64> {
-        self.restore_for(None, plan, progress)
-    }
-
-    /// Like [`restore`](Self::restore), but writes formats that release `compatible_with` can read.
-    ///
-    /// # Errors
-    /// Same as [`restore`](Self::restore). Also fails if the backup contains keys that require a later release.
-    pub fn restore_for(
-        &self,
-        compatible_with: Option<Release>,
-        plan: &RestorePlan<'_>,
-        progress: Progress<'_>,
-    ) -> Result<u64> {
         let disk = self.repository.env.disk();
         let dir = plan.dir;
         let failed = |error| Error::io("restore into", dir, error);
@@ -109,7 +98,7 @@ impl<E: Env> OpenBackup<E> {
         let marker = dir.join(INCOMPLETE);
         let text = names.fold(MARKER_TEXT.to_owned(), |text, name| text + name + "\n");
         write_file_atomic(disk, &marker, text.as_bytes()).map_err(failed)?;
-        let built = self.build(plan, compatible_with, &work, progress);
+        let built = self.build(plan, &work, progress);
         let moved = built.and_then(|expired| move_all(disk, &work.join("data"), dir).map(|()| expired).map_err(failed));
         let cleared = remove_all(disk, &work);
         let expired = moved?;
@@ -133,13 +122,7 @@ impl<E: Env> OpenBackup<E> {
     }
 
     /// Builds the server's files in `work/data` and syncs them. Returns the number of expired keys.
-    fn build(
-        &self,
-        plan: &RestorePlan<'_>,
-        compatible_with: Option<Release>,
-        work: &Path,
-        progress: Progress<'_>,
-    ) -> Result<u64> {
+    fn build(&self, plan: &RestorePlan<'_>, work: &Path, progress: Progress<'_>) -> Result<u64> {
         let env = &self.repository.env;
         let data = work.join("data");
         let disk = env.disk();
@@ -158,7 +141,8 @@ impl<E: Env> OpenBackup<E> {
             file.sync(SyncKind::All).map_err(failed)?;
             0
         } else {
-            let options = Options { compatible_with, ..self.options.clone() }.within_container(env);
+            let options =
+                Options { compatible_with: plan.compatible_with, ..self.options.clone() }.within_container(env);
             let engine = Engine::open_in(env.clone(), &data, options)?;
             let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), self.manifest.databases)?;
             let loaded = self.load_within(work, &databases, progress)?;

@@ -41,7 +41,7 @@ impl TestServer {
 
     fn back_up(&self, request: &str) -> Result<BackupManifest> {
         run_command(&self.databases, request);
-        self.repository.create(self.source(), || false)
+        self.repository.create(self.source(), BackupContext::default()).map(|created| created.manifest)
     }
 
     /// Starts a backup and cancels it after the first piece.
@@ -49,7 +49,7 @@ impl TestServer {
         let repository = self.repository.clone();
         let before = self.repository.pieces().unwrap();
         let has_written = move || repository.pieces().unwrap().keys().any(|id| !before.contains_key(id));
-        self.repository.create(self.source(), has_written).unwrap_err();
+        self.repository.create(self.source(), checking(has_written)).unwrap_err();
     }
 
     /// Creates an on-disk server with key `k` in a fully compacted table, which will not be rewritten.
@@ -90,6 +90,10 @@ fn flip_a_bit(path: &Path) {
     StdDisk.open(path, OpenMode::ReadWrite).unwrap().write_at(&[flipped], 20).unwrap();
 }
 
+fn checking(is_cancelled: impl Fn() -> bool + 'static) -> BackupContext {
+    BackupContext { is_cancelled: Some(Box::new(is_cancelled)), ..BackupContext::default() }
+}
+
 #[test]
 fn backup_excludes_writes_after_its_snapshot() {
     let dir = tempfile::tempdir().unwrap();
@@ -99,7 +103,7 @@ fn backup_excludes_writes_after_its_snapshot() {
     run_command(&server.databases, "flushall");
     run_command(&server.databases, "set k now");
     server.engine.as_ref().unwrap().force_compaction().unwrap();
-    server.repository.create(source, || false).unwrap();
+    server.repository.create(source, BackupContext::default()).unwrap();
     assert_eq!(server.restored_value(1).unwrap(), "then");
 }
 
@@ -121,7 +125,7 @@ fn shared_pieces_survive_purge_and_corruption_is_reported() {
     StdDisk.remove(&piece).unwrap();
     assert_eq!(server.restored_value(server.back_up("get k").unwrap().number).unwrap(), "v");
     flip_a_bit(&dir.path().join("data").join(table));
-    assert!(server.repository.create(server.source(), || false).unwrap_err().is_corruption());
+    assert!(server.repository.create(server.source(), BackupContext::default()).unwrap_err().is_corruption());
 }
 
 #[test]
@@ -172,7 +176,7 @@ fn a_superseded_backup_fails_and_the_next_one_removes_its_leftovers() {
             }
             false
         };
-        assert_eq!(*slow.repository.create(slow.source(), overtake).unwrap_err().kind(), ErrorKind::Conflict);
+        assert_eq!(*slow.repository.create(slow.source(), checking(overtake)).unwrap_err().kind(), ErrorKind::Conflict);
         let restored_value =
             slow.repository.numbers().unwrap().into_iter().map(|number| slow.restored_value(number).unwrap());
         assert_eq!(restored_value.collect::<Vec<_>>(), ["fast"]);
@@ -266,8 +270,7 @@ fn reuploading_a_corrupt_piece_repairs_earlier_backups() {
     let dir = tempfile::tempdir().unwrap();
     let server = TestServer::with_table(dir.path());
     flip_a_bit(&server.repository.path(&server.back_up("get k").unwrap().files[0].1[0].id.key()));
-    let damaged_pieces =
-        || server.repository.create_with(server.source(), Default::default(), || false).unwrap().damaged_pieces;
+    let damaged_pieces = || server.repository.create(server.source(), BackupContext::default()).unwrap().damaged_pieces;
     assert_eq!([damaged_pieces(), damaged_pieces()], [1, 0]);
     assert_eq!([1, 2, 3].map(|number| server.restored_value(number).unwrap()), ["v"; 3]);
     assert_eq!(server.backup_health(), [(1, true), (2, true), (3, true)]);
@@ -343,7 +346,9 @@ fn backup_fails_if_target_is_unmounted_midway() {
         let server = TestServer::open(dir.path(), is_on_disk, None);
         let [share, away] = ["backups", "away"].map(|name| dir.path().join(name));
         let unmount = move || StdDisk.rename(&share, &away).is_ok() && StdDisk.create_dir_all(&share).is_err();
-        assert!(server.repository.create(server.source(), unmount).unwrap_err().to_string().contains("has lost"));
+        assert!(
+            server.repository.create(server.source(), checking(unmount)).unwrap_err().to_string().contains("has lost")
+        );
     }
 }
 
@@ -420,8 +425,7 @@ fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
     let repository = Repository::open(env.clone(), "/backups", None).unwrap();
     let snapshots = || vec![databases.freeze(0).unwrap()];
     let uncompressed = crate::persistence::rdb::SaveOptions { compresses: false, has_checksum: false };
-    let save =
-        || dump::save_parts_as(&env, &snapshots(), "/dump.rdb".as_ref(), uncompressed, &mut |_| Ok(())).map(drop);
+    let save = || dump::save(&env, &snapshots(), "/dump.rdb".as_ref(), uncompressed, &mut |_| Ok(())).map(drop);
     let rewrite = || dump::save_commands(&env, &snapshots()[0], "/base.aof".as_ref()).map(drop);
     let back_up = || {
         let source = BackupSource {
@@ -432,7 +436,7 @@ fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
             remote: Vec::new(),
             users: Vec::new(),
         };
-        repository.create(source, || false).map(drop)
+        repository.create(source, BackupContext::default()).map(drop)
     };
 
     for export in [&save as &dyn Fn() -> Result<()>, &rewrite, &back_up] {

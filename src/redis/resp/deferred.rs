@@ -11,7 +11,6 @@ use aidb_engine::base::Result;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
-use std::panic::AssertUnwindSafe;
 
 /// Appends the next chunk of a reply, and returns whether it was the last one.
 type WriteChunk = Box<dyn FnMut(&mut Encoder) -> Result<bool> + Send + Sync>;
@@ -21,7 +20,7 @@ pub(super) struct DeferredPart {
     /// Its offset in the encoder's buffer.
     pub(super) at: usize,
     protocol: Protocol,
-    write_chunk: AssertUnwindSafe<WriteChunk>,
+    write_chunk: WriteChunk,
 }
 
 impl fmt::Debug for DeferredPart {
@@ -63,7 +62,6 @@ impl Encoder {
     /// Continues the current reply with the chunks that `write_chunk` will produce.
     pub fn defer(&mut self, write_chunk: WriteChunk) {
         assert!(self.may_defer && !self.is_empty(), "a deferred part must follow the start of its reply");
-        let write_chunk = AssertUnwindSafe(write_chunk);
         self.deferred.push(DeferredPart { at: self.len(), protocol: self.protocol, write_chunk });
     }
 
@@ -109,7 +107,7 @@ impl ReplyStream {
             let Some(part) = self.deferred.front_mut() else { return Ok(false) };
             let mut out = Encoder::new(part.protocol);
             std::mem::swap(to, out.buffer());
-            let is_complete = (part.write_chunk.0)(&mut out);
+            let is_complete = (part.write_chunk)(&mut out);
             std::mem::swap(to, out.buffer());
             if is_complete? {
                 self.deferred.pop_front();

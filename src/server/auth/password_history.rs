@@ -56,19 +56,6 @@ pub(crate) fn resume(previous: Previous, config: &Config, users: &mut UserSet) -
     PasswordHistory::start(previous, &configured, users)
 }
 
-/// Warns that the stored rules still have a replaced password, if a downgrade would accept it again.
-fn warn_of_downgrade(config: &Config) {
-    let may_downgrade =
-        config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= aidb_engine::Release::V0_4_0);
-    if may_downgrade && !config.is_in_cluster() && !config.is_external(setting::REQUIREPASS.parameter) {
-        let command = if super::file::path_of(config).is_some() { "ACL SAVE" } else { "CONFIG REWRITE" };
-        tracing::warn!(
-            "the default user's stored rules still have the password that requirepass has replaced, and a downgrade \
-             would accept it again: run {command}"
-        );
-    }
-}
-
 impl HistoryFile {
     /// Reads the file, and returns the `listed` users with a `default` user that has the current password.
     pub(crate) fn open(config: &Config, keys: Option<KeyRing>, listed: UserSet) -> (HistoryFile, UserSet) {
@@ -101,11 +88,7 @@ impl HistoryFile {
             || config.overridden_passwords().next().is_some();
 
         let mut users = with_default(listed, config.requirepass.reveal());
-        let stored = users[DEFAULT].clone();
         let mut history = resume(previous, config, &mut users);
-        if users[DEFAULT] != stored {
-            warn_of_downgrade(config);
-        }
         if config.value(setting::CLUSTER_IGNORE_USERS)
             && config.is_in_cluster()
             && !config.is_external(setting::REQUIREPASS.parameter)

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::write_file;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
 use crate::host::HostEnv;

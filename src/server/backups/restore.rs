@@ -6,8 +6,8 @@
 //!
 //! A standalone server that has no password of its own saves a password-protected backup's users to `restored-users`.
 //! Every such start loads them, or only `default` if other users are configured, and fails if an existing ACL file
-//! lacks `default`. Each start also encrypts the file with the current key, unless it is the `aclfile` or
-//! `compatible-with` is 0.4.0 or earlier. A later `requirepass` retires the file's password in the password history.
+//! lacks `default`. Each start also encrypts the file with the current key, unless it is the `aclfile`.
+//! A later `requirepass` retires the file's password in the password history.
 //!
 //! **Invariants:** a directory that contains data files is never overwritten, even if they hold no keys. The server
 //! starts empty only if the target has no backup; any other failure aborts startup. **Checked by**
@@ -19,7 +19,7 @@ use super::last::LastBackup;
 use super::origin::Origin;
 use super::write_file;
 use crate::auth;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::external::keys;
 use crate::config::password_sources::SavedHistory;
 use crate::config::{Config, EngineKind, setting};
@@ -88,12 +88,10 @@ pub(crate) fn prepare_dir(
 }
 
 /// Returns the contents of the file for a restore's users. They are encrypted if the data is, unless the operator edits
-/// them as the ACL file or may downgrade to a release that reads only plaintext.
+/// them as the ACL file.
 fn restored_users_file(config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
     let is_acl_file = auth::file::path_of(config).is_some_and(|path| path.ends_with(RESTORED_USERS_FILE));
-    let is_plain = is_acl_file
-        || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= aidb_engine::Release::V0_4_0);
-    let keys = if is_plain { None } else { keys(&HostEnv, &config.key_file)? };
+    let keys = if is_acl_file { None } else { keys(&HostEnv, &config.key_file)? };
     Ok(seal(&HostEnv, keys.as_ref(), lines.to_vec()))
 }
 
@@ -239,8 +237,9 @@ fn restore_if_empty(
         return Ok(());
     }
 
-    let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
-    backup.restore_for(config.value(setting::COMPATIBLE_WITH), &plan, &mut loading.reporter())?;
+    let compatible_with = config.value(setting::COMPATIBLE_WITH);
+    let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true, compatible_with };
+    backup.restore(&plan, &mut loading.reporter())?;
     // The restore may have deleted the ACL file while cleaning up after an interrupted attempt.
     restore_users(commands, config, users)
 }

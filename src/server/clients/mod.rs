@@ -209,9 +209,6 @@ pub mod call {
     pub const ACCESS: u8 = 128;
 }
 
-// Part of the released API, although the memory share has a lock.
-impl std::panic::UnwindSafe for Client {}
-
 impl Client {
     /// Creates an unregistered client for commands called from scripts.
     pub(super) fn guest() -> Arc<Client> {

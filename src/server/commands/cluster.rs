@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::Server;
-use crate::cluster::Cluster;
-use crate::cluster::view::{Health, Report};
+use crate::clustering::Cluster;
+use crate::clustering::view::{Health, Report};
 use crate::error::ReplyError;
 use crate::metrics::figures::FigureList;
 use crate::metrics::figures::FigureValue::{Decimal, Status};

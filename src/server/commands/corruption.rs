@@ -13,7 +13,7 @@ use aidb_engine::lsm::Engine;
 use aidb_redis::command::db::LostKey;
 use aidb_redis::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
 use aidb_redis::command::{Failure, Plan};
-use aidb_redis::replication::ReplicationId;
+use aidb_redis::psync::ReplicationId;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

@@ -9,8 +9,8 @@ use aidb_redis::command::dump::SnapshotParts;
 use aidb_redis::command::registry::{
     ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,
 };
-use aidb_redis::replication::ReplicationId;
-use aidb_redis::replication::psync::Ancestry;
+use aidb_redis::psync::ReplicationId;
+use aidb_redis::psync::handshake::Ancestry;
 
 const SYNC_FLAGS: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
 const ADDRESS_BYTES_MAX: usize = 255;

@@ -8,7 +8,7 @@ use aidb_redis::command::registry::tags::{NO_LEASE, WHILE_IDLE, tagged};
 use aidb_redis::command::registry::{
     ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl,
 };
-use aidb_redis::replication::annotation::HOST_BYTES_MAX;
+use aidb_redis::psync::annotation::HOST_BYTES_MAX;
 
 const REPLICAOF_FLAGS: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 

@@ -63,8 +63,7 @@ pub(crate) struct Resumable {
     /// The input offsets after the last requests that may have changed the state, and the subscriptions.
     changed_at: u64,
     subscribed_at: u64,
-    /// Whether a subscriber is closed if it may have missed messages, and whether it has all those of this term.
-    checks_messages: bool,
+    /// Whether a subscriber has all messages of this term.
     has_all_messages: bool,
 
     /// The size of the entry node's state log, or `None` if it has to be rewritten.
@@ -159,7 +158,6 @@ impl SessionState {
             modes: RequestModes::PLAIN,
             changed_at: 0,
             subscribed_at: 0,
-            checks_messages: server.cluster.as_ref().is_some_and(|cluster| !cluster.fails_over_like_0_3()),
             has_all_messages: false,
             log_bytes: None,
             sent_properties: Vec::new(),
@@ -229,10 +227,9 @@ impl SessionState {
     }
 
     /// Returns whether the connection may only move to another leader if it misses no message.
-    pub(crate) fn needs_all_messages(&self, resumable: &Resumable) -> bool {
+    pub(crate) fn needs_all_messages(&self) -> bool {
         // Missed invalidations do no harm, because a resumed client is told to flush its cache.
-        resumable.checks_messages
-            && self.subscriptions.by_kind().iter().flatten().any(|name| **name != *INVALIDATION_CHANNEL)
+        self.subscriptions.by_kind().iter().flatten().any(|name| **name != *INVALIDATION_CHANNEL)
     }
 
     /// Records that the session is about to execute the journal's current request.
@@ -364,7 +361,7 @@ impl SessionState {
         properties.set(flag::REPLIES_OFF, modes.replies == Replies::Off);
         properties.set(flag::SKIPS_REPLY, modes.replies == Replies::SkipNext);
         properties.set(flag::CACHING, modes.is_caching);
-        properties.set(flag::NEEDS_ALL_MESSAGES, self.needs_all_messages(resumable));
+        properties.set(flag::NEEDS_ALL_MESSAGES, self.needs_all_messages());
         if resumable.has_all_messages {
             properties.flags |= term_number(resumable.lead) << flag::COMPLETED_TERM_SHIFT;
         }

@@ -8,7 +8,7 @@
 
 use super::{Command, Flow, SessionState};
 use crate::Server;
-use crate::cluster::view::{Peer, Report, SENTINEL_MASTER};
+use crate::clustering::view::{Peer, Report, SENTINEL_MASTER};
 use aidb_redis::command::registry::tags::{NO_LEASE, tagged};
 use aidb_redis::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
 

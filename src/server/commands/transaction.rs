@@ -30,6 +30,7 @@ use crate::table::{Dispatch, Registered};
 use crate::user::selector::Denial;
 use aidb_engine::env::Env;
 use aidb_engine::planted;
+use aidb_redis::command::db::Executed;
 use aidb_redis::command::db::{Called, CommitFailure, Eviction, WatchFlag, WatchedKey, bytes_of};
 use aidb_redis::command::model::failure::Stopped;
 use aidb_redis::command::registry::tags::{FLUSHES_ALL, NO_LEASE, RESTARTABLE, RUNS_QUEUE, UNQUEUED, tagged};
@@ -470,7 +471,7 @@ fn attempt(
         match command.run {
             _ if is_refused(state, command, args) => {}
             Dispatch::Data(run) => {
-                if let Err(stopped) = batch.try_execute(state.db, run, command, args, &mut state.out) {
+                if let Executed::Stopped(stopped) = batch.execute(state.db, run, command, args, &mut state.out) {
                     state.out.truncate(state.reply_at);
                     HostEnv.reached("server.transaction_repeated");
                     state.db = db;

@@ -204,7 +204,7 @@ fn parameter_for_variable(prefix: &str, name: &str) -> Result<&'static Parameter
 }
 
 fn read_single_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
-    let bytes = plain::lines(&source::read_regular(env, path)?)?.into_owned();
+    let bytes = plain::lines(&source::read_regular(env, path)?)?;
     let text = String::from_utf8(bytes).map_err(|_| "this is not UTF-8 text")?;
     match text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>()[..] {
         [line] => Ok(line.to_owned()),

@@ -609,15 +609,6 @@ impl Config {
         if self.value(setting::NAME_INDEX) && self.is_in_cluster() {
             return Err("name-index: not supported in cluster mode; remove it, or use a standalone server".to_owned());
         }
-        if let Some(release) = self.value(setting::COMPATIBLE_WITH)
-            && release <= aidb_engine::Release::V0_3_0
-            && self.has_name_index()
-        {
-            return Err(format!(
-                "name-index: release {release} cannot open data with this index; remove compatible-with once you do \
-                 not need to downgrade"
-            ));
-        }
 
         let MaxMemory { bytes, policy, .. } = self.max_memory();
         if self.engine == EngineKind::Aidb && bytes > 0 && maxdisk == 0 && policy.by != By::Nothing {

@@ -4,7 +4,6 @@
 //! set none, and startup fails if the two select different engines. **Checked by**
 //! `a_restored_directory_shows_its_data_and_keeps_new_writes` and `no_other_engine_hides_restored_data`.
 
-use aidb_engine::base::release::Release;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -35,11 +34,6 @@ impl Config {
 
     /// Returns the settings to record in a backup. Cluster backups record only their name.
     pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
-        // Release 0.1.0 rejects backups that contain settings.
-        if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
-            return BTreeMap::new();
-        }
-
         let defaults = Config { engine: self.engine, ..Config::default() };
         let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
             _ if self.is_in_cluster() => false,

@@ -202,7 +202,7 @@ settings! {
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
         "umask for data and backup files, in octal; if unset, a restrictive inherited umask such as 027 is kept";
     COMPATIBLE_WITH: Option<Release> = storage "compatible-with", Text, AtStart, "",
-        "allow a downgrade to this release, such as 0.1.1, and reject commands that need a newer one; empty = off";
+        "allow a downgrade to the previous release, 0.5.0, by writing only formats that it can read; empty = off";
     MAPPED_WRITES: bool = storage "mapped-writes", Flag, AtStart, "yes",
         "append to logs through a memory mapping, which is faster but lets a failing disk kill the server with SIGBUS";
     SCRUB_EVERY: Period = storage "scrub-every", Text, Live, "7d",

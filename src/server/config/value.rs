@@ -201,7 +201,9 @@ impl SettingValue for Option<Release> {
         if text.is_empty() {
             return Ok(None);
         }
-        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1, 0.2.0, 0.3.0, 0.4.0, 0.5.0 or 0.6.0".into())
+        let release: Release = text.parse().map_err(|_| format!("argument must be {}, or empty", Release::PREVIOUS))?;
+        release.check_supported()?;
+        Ok(Some(release))
     }
 
     fn show(&self) -> String {

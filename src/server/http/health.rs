@@ -4,7 +4,7 @@
 //! with a full disk count as ready if this node's disk is full too.
 
 use crate::Server;
-use crate::cluster::view::LeaseState;
+use crate::clustering::view::LeaseState;
 use aidb_engine::base::health::HealthState;
 use aidb_engine::env::Env;
 use aidb_engine::planted;

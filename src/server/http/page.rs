@@ -6,7 +6,7 @@
 use super::health;
 use super::units::{count, latency, size, time};
 use crate::Server;
-use crate::cluster::view::{Peer, Report};
+use crate::clustering::view::{Peer, Report};
 use aidb_engine::base::health::{HealthState, RepairStatus};
 use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
 

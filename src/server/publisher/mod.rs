@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::clients::Clients;
 use crate::clients::notify::Notifier;
 use crate::clients::pubsub::{ChannelKind, Message};
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::host::{HostEnv, Mutex};
 use crate::storage::backend::Backend;
 use crate::storage::leadership::LeaderTerm;

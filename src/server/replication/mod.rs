@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::clients::Clients;
 use crate::clients::pause::Pause;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::Config;
 use crate::config::settings::Settings;
 use crate::error::ServerError;

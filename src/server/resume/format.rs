@@ -1,4 +1,4 @@
-//! Formats of resumable connections, which nodes use once all of them speak protocol version 9. The *entry node* is the
+//! Formats of resumable connections. The *entry node* is the
 //! one that the client is connected to, and an *attachment* is its link to one session on the leader.
 //!
 //! Fixed-size integers are little-endian, and all others are varints. A string is a varint length and its bytes, and a
@@ -37,13 +37,13 @@
 //!
 //! **Notices** are ASK frames on the cluster bus: 16 asks which of a list of connections are closed, and 17 lists
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache. 20 says that some of the
-//! sender's subscribers are between leaders, and 21 that none are; only nodes that offer shared links get these two.
-//! With a term as its data (a varint), 21 says that all of the sender's connections have resumed in that term. Release
-//! 0.4.0 ignores the data. 22 asks up to where the receiver has applied a master's library changes, and 23 answers with
-//! a replication ID (20) and an offset (a varint); only nodes that list `library-position` in their STATUS are asked.
+//! sender's subscribers are between leaders, and 21 that none are.
+//! With a term as its data (a varint), 21 says that all of the sender's connections have resumed in that term.
+//! 22 asks up to where the receiver has applied a master's library changes, and 23 answers with
+//! a replication ID (20) and an offset (a varint). Release 0.5.0 asks only nodes whose STATUS lists `library-position`.
 //!
-//! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
-//! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the client's address opens a link, and has the
+//! **Shared links** carry many attachments as streams. Release 0.5.0 opens them only to nodes whose STATUS
+//! lists `shared-link`. A CLIENT frame with that word as the client's address opens a link, and has the
 //! link's ID in decimal as the local address. Each frame on it is a `StreamKind` (1), a stream ID (8) and a byte count
 //! (4), which for OPEN and DATA is the length of the body that follows. A stream may have 64 KiB in flight. With
 //! `LINK.STREAM` as the local address, the connection is instead a *dedicated link* for that stream's unframed bytes.
@@ -57,7 +57,7 @@ use std::collections::BTreeSet;
 use aidb_engine::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 use aidb_engine::env::NodeId;
 use aidb_redis::command::db::format::RECEIPT_KEYS;
-use aidb_redis::replication::ReplicationId;
+use aidb_redis::psync::ReplicationId;
 
 /// Maximum size of a session's state log.
 pub(crate) const STATE_BYTES_MAX: usize = 4 << 20;
@@ -328,7 +328,7 @@ pub(crate) mod flag {
     pub(crate) const OPT_IN: u64 = 1 << 14;
     pub(crate) const OPT_OUT: u64 = 1 << 15;
     pub(crate) const CACHING: u64 = 1 << 16;
-    /// The connection must be closed if it may have missed messages. 0.3.0 neither sets nor honors this.
+    /// The connection must be closed if it may have missed messages.
     pub(crate) const NEEDS_ALL_MESSAGES: u64 = 1 << 17;
     /// The bits from this one up hold the term whose messages the client has received to the end, or 0.
     pub(crate) const COMPLETED_TERM_SHIFT: u32 = 32;

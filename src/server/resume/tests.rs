@@ -125,7 +125,7 @@ fn a_report_of_arrivals_extends_a_notice_that_earlier_releases_know() {
 
 #[test]
 fn library_positions_keep_their_bytes() {
-    let answer = NodeNotice::LibrariesAt { id: aidb_redis::replication::ReplicationId([7; 20]), offset: 300 };
+    let answer = NodeNotice::LibrariesAt { id: aidb_redis::psync::ReplicationId([7; 20]), offset: 300 };
     let data = [&[7; 20][..], &[0xac, 0x02]].concat();
     assert_eq!(NodeNotice::decode(23, &data[..20]), None);
     for (notice, kind, data) in [(NodeNotice::WhereAreLibraries, 22, Vec::new()), (answer, 23, data)] {

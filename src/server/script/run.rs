@@ -480,7 +480,7 @@ impl Calls<'_, '_, '_, '_> {
 
     fn carry_out(&mut self, command: &'static Registered, args: &[&[u8]], out: &mut Encoder) -> Result<(), Vec<u8>> {
         match command.run {
-            Dispatch::Data(run) => self.ctx.try_call(run, command, args, out).map_err(|failure| {
+            Dispatch::Data(run) => self.ctx.call(run, command, args, out).map_err(|failure| {
                 let text = failure.text().as_bytes().to_vec();
                 if failure.stopped().is_some() {
                     self.end = Some(failure);

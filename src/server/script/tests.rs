@@ -17,7 +17,7 @@ use aidb_redis::command::replica::{StreamApplier, Target};
 use aidb_redis::command::{Context, Plan, Replayer};
 use aidb_redis::persistence::append_only::format::put_command;
 use aidb_redis::persistence::append_only::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
-use aidb_redis::replication::{History, ReplicationId, StreamPosition};
+use aidb_redis::psync::{History, ReplicationId, StreamPosition};
 use aidb_redis::resp::Protocol;
 
 /// A client without a socket.

@@ -28,8 +28,8 @@
 use std::ops::Range;
 
 use crate::Server;
-use crate::cluster::Cluster;
-use crate::cluster::view::LeaseState;
+use crate::clustering::Cluster;
+use crate::clustering::view::LeaseState;
 use crate::commands::{SessionState, integer, transaction};
 use crate::config::setting;
 use crate::host::HostEnv;

@@ -273,7 +273,7 @@ impl Session {
     /// because a leadership transfer was called off.
     async fn await_last_messages(&mut self) -> bool {
         let server = &self.server;
-        let subscriber = self.state.resumable.as_ref().filter(|resumable| self.state.needs_all_messages(resumable));
+        let subscriber = if self.state.needs_all_messages() { self.state.resumable.as_ref() } else { None };
         let Some((resumable, cluster)) = subscriber.zip(server.cluster.as_ref()) else { return true };
         let lead = resumable.lead;
         let opening = resumable.journal.attachment.opening;

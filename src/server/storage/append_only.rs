@@ -17,7 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_redis::command::append_only::load_with as load_log;
+use aidb_redis::command::append_only::load as load_log;
 use aidb_redis::persistence::append_only::load::{LogEnd, TailPolicy};
 
 use super::dataset::Dataset;

@@ -55,7 +55,7 @@ pub(crate) fn advance(databases: &Databases<HostEnv>, dir: &Path, is_wanted: boo
             databases.sync()?;
             write_file_atomic(HostEnv.disk(), &seal, SEAL_TEXT).map_err(|error| Error::io("write", &seal, error))?;
             databases.create_name_index()?;
-            tracing::info!("building the name index; 0.3.0 cannot open the data until name-index is turned off");
+            tracing::info!("building the name index");
         }
         (NameIndexState::Building(_), true) => {
             databases.build_name_index()?;

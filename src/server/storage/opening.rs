@@ -76,7 +76,8 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
 
     check_repair_finished(&env, dir).map_err(|error| open_error(config, &error))?;
     let aside = SetAside::of(HostEnv, dir, &options);
-    let open = || Engine::open_with_disk_limit(HostEnv, dir, options.clone(), config.disk_limit());
+    let open =
+        || aidb_engine::DB::builder(dir).options(options.clone()).disk_limit(config.disk_limit()).open_in(HostEnv);
     let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {
         Some(_) => open_replica(&aside, config.databases, open),
         None => open_patiently(&env, || false, open),

@@ -22,6 +22,7 @@ use crate::table::request::{BATCH_BYTES_MAX, Request};
 use aidb_engine::env::Env;
 use aidb_engine::planted;
 use aidb_redis::command;
+use aidb_redis::command::db::Executed;
 use aidb_redis::command::db::{BlockedClient, Called, EmptyReply, KeyLocks, Rights};
 use aidb_redis::command::model::failure::Stopped;
 use aidb_redis::command::registry::{REACHES, Spec, WHOLE, WRITE};
@@ -196,9 +197,10 @@ impl CommandRun<'_> {
                 self.read_clock(batch, spec.has(REACHES));
             }
 
-            let empty = match batch.try_execute(self.db, command, spec, args, out) {
-                Ok(empty) => empty,
-                Err(stopped) => {
+            let empty = match batch.execute(self.db, command, spec, args, out) {
+                Executed::Done => None,
+                Executed::Empty(empty) => Some(empty),
+                Executed::Stopped(stopped) => {
                     report.stopped = Some(stopped);
                     break;
                 }

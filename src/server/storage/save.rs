@@ -172,7 +172,7 @@ impl Saves {
                 if self.should_stop() { Err(Error::closed()) } else { Ok(()) }
             };
             let saved = match remote.is_empty() {
-                true => dump::save_parts_as(env, &snapshots, path, self.options(), on_progress),
+                true => dump::save(env, &snapshots, path, self.options(), on_progress),
                 false => dump::save_with_remote(env, (&snapshots, &mut remote), path, self.options(), on_progress),
             };
             Ok((changes, saved?))

@@ -110,7 +110,7 @@ impl Bench {
             Options { durability: Durability::Os, separated_value_bytes_min, scrub_every: None, ..Options::default() };
         // A background thread switches the WAL to compact frames. The moment would decide at which offsets later steps
         // write, and so how many pages of the in-memory file they allocate.
-        let options = Options { compatible_with: Some(aidb_engine::Release::V0_4_0), ..options };
+        let options = Options { keeps_wal_layout: true, ..options };
         let engine = (storage != Storage::Memory).then(|| DB::open_in_memory(options).unwrap());
         let store: Arc<dyn Store> = match engine.clone() {
             Some(engine) if storage == Storage::Disk => Arc::new(EngineStore::with_cache(engine)),

@@ -3,9 +3,9 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
-use aidb_consensus::cluster::bus::format::{FrameKind, Hello, LedGroup, Status, VERSION, frame_head};
-use aidb_consensus::cluster::bus::request::format::{KeysReply, Outcome, RequestKind, encode_request};
 use aidb_consensus::cluster::format::{Applied, Write, begin_entry, encode_applied, put_write};
+use aidb_consensus::cluster::frames::format::{FrameKind, Hello, LedGroup, Status, VERSION, frame_head};
+use aidb_consensus::cluster::frames::request::format::{KeysReply, Outcome, RequestKind, encode_request};
 use aidb_consensus::cluster::metadata;
 use aidb_consensus::cluster::metadata::{Candidate, Change, ClusterMetadata, Member, NodeState};
 use aidb_consensus::raft::format::{State, put_entries, put_state};

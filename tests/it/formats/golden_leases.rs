@@ -7,7 +7,7 @@ use aidb_consensus::replicated::format::{
     Attempt, Check, KeyVersion, LeaseOrder, LockOwner, Lookup, Operation, Predicate, user_key,
 };
 use aidb_consensus::replicated::{ChangeKind, Cluster, Condition, Replicated, Revision, Txn};
-use aidb_engine::{MapDef, Options, Postcard, Release};
+use aidb_engine::{MapDef, Options, Postcard};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -75,28 +75,10 @@ fn assert_golden(dir: &str, examples: Vec<(&str, Vec<u8>)>) {
     same_as(&golden, lines.as_bytes());
 }
 
-fn open(dir: &Path, compatible_with: Option<Release>) -> Replicated {
-    open_at(7001, dir, compatible_with)
-}
-
-fn open_at(port: u16, dir: &Path, compatible_with: Option<Release>) -> Replicated {
+fn open_at(port: u16, dir: &Path) -> Replicated {
     let own = format!("127.{}.{}.100:{port}", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
     let cluster = Cluster::new(&own, [&own]).log_bytes(1 << 20).timeout(Duration::from_secs(60));
-    Replicated::open(dir, cluster, Options { compatible_with, ..Options::default() }).unwrap()
-}
-
-/// Writes a directory that still has live leases.
-fn write_directory(archive: &Path) {
-    let dir = tempfile::tempdir().unwrap();
-    let db = open(dir.path(), Some(Release::V0_2_0));
-    db.put("early", "before the records").unwrap();
-    let lasting = db.election("scheduler").campaign("first", Duration::from_secs(3600)).wait().unwrap();
-    db.put_with_lease("plan", "A", lasting.lease().id()).unwrap();
-    db.put_with_lease("plan", "B", lasting.lease().id()).unwrap();
-    let short = db.grant(Duration::from_millis(500)).unwrap();
-    db.put_with_lease("service", "up", short.id()).unwrap();
-    db.close().unwrap();
-    pack(dir.path(), archive);
+    Replicated::open(dir, cluster, Options::default()).unwrap()
 }
 
 fn pack(dir: &Path, archive: &Path) {
@@ -110,7 +92,7 @@ fn a_directory_of_version_11_keeps_its_typed_maps() {
     const NAMES: MapDef<(u8, String), Option<u32>, Postcard> = MapDef::new("names").version(2);
     let archive = corpus("formats/v11").join("replicated_maps.tar.gz");
     // The other test has the first port.
-    let open = |dir: &Path| open_at(7002, dir, None);
+    let open = |dir: &Path| open_at(7002, dir);
     if rewriting() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(dir.path());
@@ -130,14 +112,10 @@ fn a_directory_of_version_11_keeps_its_typed_maps() {
 #[test]
 fn a_directory_of_version_8_keeps_its_leases_and_revisions() {
     let archive = corpus("formats/v8").join(DIRECTORY);
-    if rewriting() {
-        write_directory(&archive);
-    }
-
     let dir = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status().unwrap().success());
 
-    let db = open(dir.path(), None);
+    let db = open_at(7001, dir.path());
     let [early, plan] = ["early", "plan"].map(|key| db.get_versioned(key).unwrap().unwrap());
     assert!(early.created == early.modified && early.modified < plan.created && plan.created < plan.modified);
 

@@ -251,7 +251,7 @@ fn rdb_seeds() {
 
     let id = StreamId { ms: 5, seq: 1 };
     let mut payload = Vec::new();
-    let mut body = Body::of_payload(&mut payload, Shape { kind: Kind::Stream, len: 1, first_expiry: None });
+    let mut body = Body::of_payload(&mut payload, Shape { kind: Kind::Stream, len: 1, first_expiry: None }, true);
     for piece in [
         Piece::Entry(id, &[b"name", b"value"]),
         Piece::Stream(StreamState { last: id, max_deleted: StreamId::default(), added: 3 }),

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aidb_consensus::replicated::{Cluster, CommandDef, Data, MapEvent, QueryDef, Replicated, Txn};
-use aidb_engine::{DB, ErrorKind, Index, Json, MapDef, Options, Postcard, Release, Result, WriteBatch};
+use aidb_engine::{DB, ErrorKind, Index, Json, MapDef, Options, Postcard, Result, WriteBatch};
 use postcard_schema::Schema;
 use serde::{Deserialize, Serialize};
 
@@ -296,24 +296,6 @@ fn a_map_that_this_node_has_not_checked_is_rejected() {
     let mirror = || db.mirror(|| ());
     refused(mirror().follow(&absent, |(), _| ()).start().wait(), ErrorKind::InvalidArgument, "does not exist");
     refused(mirror().follow(&foreign, |(), _| ()).start().wait(), ErrorKind::InvalidArgument, "another `Replicated`");
-}
-
-#[test]
-fn the_first_map_needs_every_node_to_allow_it() {
-    let site = Site::new(25);
-    let open = |node, compatible_with| {
-        let options = Options { compatible_with, ..Options::default() };
-        Replicated::open(site.path(node), shop(site.cluster(node)), options).unwrap()
-    };
-    let mut nodes = vec![open(0, None), open(1, None), open(2, Some(Release::V0_4_0))];
-    for db in &nodes {
-        refused(db.map(STOCK), ErrorKind::InvalidArgument, "compatible_with");
-        db.put("untyped", "works").unwrap();
-    }
-
-    nodes.pop().unwrap().close().unwrap();
-    nodes.push(open(2, None));
-    until(|| nodes[0].map(STOCK).ok()).put("pear", &1).unwrap();
 }
 
 #[test]

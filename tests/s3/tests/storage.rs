@@ -306,10 +306,11 @@ fn a_bucket_that_wants_checksums_gets_them() {
 }
 
 #[test]
-fn a_timed_out_request_body_is_resent() {
+fn a_timed_out_request_body_may_be_resent() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.attempts_max(3));
-    target.proxy.plant("PUT", "slow", 2, Action::Answer(400, "RequestTimeout"));
+    target.proxy.plant("PUT", "slow", 1, Action::Answer(400, "RequestTimeout"));
+    assert!(remote(&storage.put_new("slow", &b"bytes".as_slice()).unwrap_err()).1);
     assert_eq!(storage.put_new("slow", &b"bytes".as_slice()).unwrap(), PutOutcome::Created);
     target.proxy.plant("PUT", "late", 1, Action::Answer(403, "RequestTimeTooSkewed"));
     let (what, retryable) = remote(&storage.put_new("late", &b"bytes".as_slice()).unwrap_err());

@@ -74,7 +74,7 @@ pub(crate) fn serve<T: 'static>(
     aidb_sim_node::simulated::install();
     let arguments = Vec::from_iter(format!("--dir /data {flags}").split_whitespace().map(str::to_owned));
     let start_and_ask = move |env: &SimEnv| {
-        let Invocation::Run(config) = parse(env, &arguments)? else { panic!("{arguments:?} start no server") };
+        let Invocation::Run(config) = parse(env, &arguments, &[])? else { panic!("{arguments:?} start no server") };
         let (sender, receiver) = mpsc::unbounded_channel();
         let start = async { Server::start_on(*config, vec![PipeListener(Mutex::new(receiver))]) };
         let _server = Fibers::run(1, start).unwrap()?;

@@ -8,7 +8,7 @@
 
 use aidb::{KeyRing, Release};
 use aidb_engine::base::checksum::crc32;
-use aidb_engine::log::format::SegmentHeader;
+use aidb_engine::log::format::{FormatVersion, SegmentHeader};
 use aidb_engine::lsm::crypt::{FileKey, FileKind};
 use aidb_engine::lsm::manifest::format::{VersionEdit, decode_current, decode_file, key_header};
 use aidb_sim::host::world;
@@ -37,7 +37,7 @@ fn read_manifest(disk: &DiskState, dir: &Path, keys: Option<&KeyRing>) -> Option
 fn marked_release(edits: &[VersionEdit]) -> Release {
     let marker = edits.first().and_then(|edit| edit.mark.as_ref());
 
-    // The marker for compact frames wraps that of the other data, which must hold by itself after a downgrade.
+    // The marker for compact frames wraps that of the other data.
     let release = marker.and_then(|marker| match marker.feature.strip_prefix("compact-wal") {
         Some(wrapped) => wrapped.strip_prefix(" (and ")?.split(' ').next(),
         None => Some(marker.release.as_str()),
@@ -55,7 +55,7 @@ fn has_compact_wal(disk: &DiskState, dir: &Path) -> bool {
     let paths = disk.file_paths();
     let last = paths.iter().filter(|path| Path::new(path).starts_with(&wal_dir) && path.ends_with(".log")).max();
     let bytes = last.and_then(|path| disk.content(Path::new(path)));
-    bytes.is_some_and(|bytes| SegmentHeader::decode(&bytes).is_ok_and(|header| header.version_number() == 3))
+    bytes.is_some_and(|bytes| SegmentHeader::decode(&bytes).is_ok_and(|header| header.version == FormatVersion::V3))
 }
 
 /// Returns the oldest release that can read a table, or `None` if its footer is missing or corrupt.

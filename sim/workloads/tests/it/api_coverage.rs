@@ -42,6 +42,7 @@ const OPTIONS_WITHOUT_ROW: &[(&str, &str)] = &[
     ("separated_value_bytes_min", "row separated"),
     ("storage", "row archive"),
     ("compatible_with", "row compatible-with"),
+    ("keeps_wal_layout", "row compact_wal"),
     ("error_if_exists", "it affects only the open, which `engine_options.rs` tests"),
     ("bytes_max", "an operation exceeds it"),
     ("scrub_every", "row idle_job"),

@@ -7,7 +7,7 @@ use aidb_engine::base::Result;
 use aidb_redis::command::db::Follower;
 use aidb_redis::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan, find_command};
 use aidb_redis::persistence::append_only::format::{Found, parse, put_command};
-use aidb_redis::replication::ReplicationId;
+use aidb_redis::psync::ReplicationId;
 use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, process};
 use aidb_sim::{FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};

@@ -77,7 +77,7 @@ fn assert_recovered(content: &Content, oracle: &Oracle) {
 fn write_corrupt_wal(harness: &mut Harness, value: &'static [u8], offset: u64) -> PathBuf {
     process(harness, move |env| {
         // A switch to compact frames would start a second segment, and change what is at `offset`.
-        let options = aidb::Options { compatible_with: Some(aidb::Release::V0_4_0), ..small() };
+        let options = aidb::Options { keeps_wal_layout: true, ..small() };
         let db = Engine::open_in(env.clone(), DIR, options)?;
         for number in 0..10 {
             db.put(format!("key {number}"), value)?;

@@ -26,8 +26,7 @@ fn start(net: &DynamicNet, dir: &TempDir, number: u64, initial: u64, later: usiz
     let member = NodeConfig { nodes: initial, ..member(number) };
     let options = Options::default();
     let net = Arc::new(net.clone());
-    let node =
-        Node::open_with_later(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone(), need_of_key).unwrap();
+    let node = Node::open(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone(), need_of_key).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
     let node = Arc::new(node);
@@ -127,6 +126,7 @@ fn deferred_group_starts_on_request() {
     for node in &nodes {
         stop(&net, node);
     }
-    let before = Node::open(StdEnv, dirs[1].path(), Options::default(), GROUPS, member(1), Arc::new(net), need_of_key);
+    let before =
+        Node::open(StdEnv, dirs[1].path(), Options::default(), (GROUPS, 0), member(1), Arc::new(net), need_of_key);
     assert!(before.unwrap_err().to_string().contains("group 3, but there are only 2"));
 }

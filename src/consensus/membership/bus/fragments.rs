@@ -13,23 +13,14 @@ use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
 
 use super::frame::{Meter, Outbox, read, write_frame};
 use super::transport::broken;
-use crate::cluster::bus::format::{
+use crate::cluster::frames::format::{
     BODY_BYTES_MAX, FRAME_HEAD_BYTES, FrameKind, FramePart, decode_part_head, is_intact, part_head,
 };
 use crate::runtime::Platform;
-use aidb_engine::base::release::Release;
 use aidb_engine::env::Mutex;
 
 /// A heartbeat cannot overtake data in the socket's send buffer, which would otherwise grow to several megabytes.
 pub(super) const UNSENT_BYTES_MAX: u32 = 128 << 10;
-
-/// Returns the largest frame body to send to a peer with this protocol version.
-pub(super) fn fragment_bytes<P: Platform>(version: u32) -> usize {
-    if version < Release::V0_3_0.protocol() {
-        return usize::MAX;
-    }
-    knobs::FRAGMENT_BYTES.get(&P::current())
-}
 
 /// Writes messages to a peer, interleaved with the urgent ones in its outbox.
 pub(super) struct Fragmenter<'a, P: Platform> {
@@ -118,11 +109,11 @@ mod tests {
 
     /// Queues a heartbeat once a large message has filled the socket. Returns how many bytes of that message arrive
     /// before the heartbeat.
-    async fn bytes_before_heartbeat(peer: Release) -> usize {
+    async fn bytes_before_heartbeat() -> usize {
         let large: Vec<u8> = b"0123456".repeat(100_000);
         let outbox = Mutex::<StdEnv, Outbox>::default();
         let sent = Meter::default();
-        let fragment_bytes = fragment_bytes::<StdEnv>(peer.protocol());
+        let fragment_bytes = knobs::FRAGMENT_BYTES.get(&StdEnv);
         let fragmenter = Fragmenter::<StdEnv> { outbox: &outbox, sent: &sent, fragment_bytes };
         let (mut writer, reader) = tokio::io::duplex(16 << 10);
 
@@ -148,7 +139,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_overtakes_a_large_message() {
-        assert_eq!(bytes_before_heartbeat(Release::V0_3_0).await, knobs::FRAGMENT_BYTES.get(&StdEnv));
-        assert_eq!(bytes_before_heartbeat(Release::V0_2_0).await, 700_000, "an older peer gets no fragments");
+        assert_eq!(bytes_before_heartbeat().await, knobs::FRAGMENT_BYTES.get(&StdEnv));
     }
 }

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 
 use super::transport::broken;
-use crate::cluster::bus::format::{
+use crate::cluster::frames::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
-use crate::cluster::bus::gossip::format::{Credentials, decode_replaced};
+use crate::cluster::frames::gossip::format::{Credentials, decode_replaced};
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 use aidb_engine::base::coding::put_u64;

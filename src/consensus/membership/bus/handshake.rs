@@ -18,11 +18,11 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use super::frame::Handshake;
-use super::link::{Links, VERSION_WITH_REQUESTS, clock_ms};
+use super::link::{Links, clock_ms};
 use super::passwords::{Passwords, UNPROVEN};
 use super::transport::broken;
-use crate::cluster::bus::format::{Greeting, Hello, Purpose};
-use crate::cluster::bus::gossip::format::Credentials;
+use crate::cluster::frames::format::{Greeting, Hello, Purpose};
+use crate::cluster::frames::gossip::format::Credentials;
 use crate::membership::address::ListedNode;
 use crate::membership::settings::SettingNames;
 use crate::runtime::Platform;
@@ -180,15 +180,6 @@ impl<P: Platform> Links<P> {
         }
 
         self.note_greeted(node);
-        // Later versions report their clocks all the time.
-        if greeting.speaks < VERSION_WITH_REQUESTS
-            && let Some(difference) = difference(clock_ms::<P>(), hello.clock_ms)
-        {
-            self.warn(format!(
-                "the clock of node {node} is {difference} this node's: keys expire by the clock of their slot's \
-                 leader, so synchronize both, for example with NTP"
-            ));
-        }
         Ok(node)
     }
 
@@ -264,27 +255,5 @@ impl<P: Platform> Links<P> {
             crate::membership::exits::ANOTHER_DIRECTORY.fill(&[&dir])
         };
         self.members().farewell(hello.node).or_else(|| self.is_replacement(hello).then(starts_again))
-    }
-}
-
-/// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a
-/// minute.
-///
-/// The result is in whole minutes, so that the warning does not vary with the delay of each message.
-fn difference(own_ms: u64, other_ms: u64) -> Option<String> {
-    let minutes = (own_ms.abs_diff(other_ms) + 30_000) / 60_000;
-    let way = if other_ms > own_ms { "ahead of" } else { "behind" };
-    (minutes > 0).then(|| format!("about {minutes} min {way}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clock_skew_is_reported() {
-        assert_eq!(difference(100_000, 129_000), None);
-        assert_eq!(difference(100_000, 40_000).unwrap(), "about 1 min behind");
-        assert_eq!(difference(100_000, 3_702_000).unwrap(), "about 60 min ahead of");
     }
 }

@@ -15,7 +15,7 @@
 //! disk does not count. Failing that, the node is only stopped by a leader that knows it had a later entry. No protocol
 //! can avoid needing such a witness, because to everyone else the stale copy looks like the node after a power loss.
 
-use crate::cluster::bus::format::Start;
+use crate::cluster::frames::format::Start;
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;

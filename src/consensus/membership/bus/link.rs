@@ -6,8 +6,8 @@
 //!
 //! **Failure detection.** Silence is the only sign of a power loss or a network failure, so both ends send an empty
 //! keep-alive every `KEEPALIVE_INTERVAL` and close the connection after two seconds without input. The accepting end
-//! sends its STATUS instead if the peer supports it. A refused connection means that the process has exited, so its
-//! groups need not wait for an election timeout.
+//! sends its STATUS instead. A refused connection means that the process has exited, so its groups
+//! need not wait for an election timeout.
 //!
 //! **Heartbeats** overtake the queue of a backlogged connection, even in the middle of a message (see `fragments`).
 //!
@@ -17,7 +17,7 @@
 //! The links see the network only as a [`Network`]. In the simulator, the planted bugs `link_*` trip their invariants.
 //!
 //! **Pub/sub messages** are forwarded to subscribers on other nodes at most once. They are sent only when no Raft
-//! message is queued, and only to nodes that support them.
+//! message is queued.
 //!
 //! **Proxied client connections** to the leader start with the usual handshake and then carry the client's bytes (see
 //! `forward`). Request connections are handled in `request`.
@@ -44,35 +44,27 @@ use tokio::sync::Notify;
 
 use super::LinkOwner;
 use super::clock::{Clocks, Reading};
-use super::fragments::{Fragmenter, UNSENT_BYTES_MAX, fragment_bytes};
+use super::fragments::{Fragmenter, UNSENT_BYTES_MAX};
 use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::peer_ids::PeerIdentities;
 use super::transport::{Guard, Wire, broken, reason};
-use super::versions::Versions;
-use crate::cluster::bus::format::{
+use super::versions::{UNSUPPORTED_PEER, VERSION_MIN, Versions, is_previous_release};
+use crate::cluster::frames::format::{
     BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, encode_published, encode_shard_published,
 };
-use crate::cluster::bus::gossip::format::{Gossip, GroupView, Vitals};
-use crate::cluster::bus::request::format::Outcome;
+use crate::cluster::frames::gossip::format::{Gossip, GroupView, Vitals};
+use crate::cluster::frames::request::format::Outcome;
 use crate::membership::address::ListedNode;
 use crate::membership::node_list::NodeList;
 use crate::raft::GroupId;
 use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
 use crate::runtime::{Network, Platform};
 use aidb_engine::base::logging;
-use aidb_engine::base::release::Release;
 use aidb_engine::env::{Mutex, Net, NodeId, RwLock};
 use aidb_engine::planted;
 
 /// Maximum bytes of pub/sub messages queued for a peer.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
-/// The first protocol version that supports more than Raft messages: STATUS, pub/sub, forwarded clients, ASK and TOLD
-/// frames, requests and metadata.
-pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
-/// The first version that has gossip and leases.
-pub const VERSION_WITH_GOSSIP: u32 = 6;
-/// The first version that forwards shard channel messages to a group's replicas.
-const VERSION_WITH_SHARD_MESSAGES: u32 = Release::V0_3_0.protocol();
 /// How long a starting node waits for HELLOs from all peers, any of which may know that its directory is stale.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff.
@@ -154,6 +146,8 @@ struct Peer<P: Platform> {
     pub connected: AtomicBool,
     /// The protocol version negotiated with the peer.
     version: AtomicU32,
+    /// The peer's last status has shown a release before the previous one.
+    is_unsupported: AtomicBool,
     pub since_ms: AtomicU64,
     /// The peer's latest status report.
     status: Mutex<P, Option<Status>>,
@@ -161,7 +155,7 @@ struct Peer<P: Platform> {
     removed: Notify,
     /// The latest gossip received on the current connection, and when it arrived.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
-    /// The health data in the last report. Older releases send none.
+    /// The health data in the last report.
     vitals: Mutex<P, Option<Vitals>>,
     /// The time at which the last connection broke.
     lost_at: Mutex<P, Option<Instant<P>>>,
@@ -174,7 +168,7 @@ struct Peer<P: Platform> {
 impl<P: Platform> Peer<P> {
     /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
     async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
-        let fragment_bytes = fragment_bytes::<P>(self.version.load(Ordering::Relaxed));
+        let fragment_bytes = knobs::FRAGMENT_BYTES.get(&P::current());
         let fragmenter = Fragmenter::<P> { outbox: &self.outbox, sent, fragment_bytes };
         loop {
             let (published, messages, has_urgent) = {
@@ -221,7 +215,7 @@ impl<P: Platform> Net for Links<P> {
     fn is_backlogged(&self, to: NodeId) -> bool {
         let Some(peer) = self.peer(to) else { return false };
         let outbox = peer.outbox.lock();
-        outbox.is_fragmenting || outbox.bytes > fragment_bytes::<P>(peer.version.load(Ordering::Relaxed))
+        outbox.is_fragmenting || outbox.bytes > knobs::FRAGMENT_BYTES.get(&P::current())
     }
 
     fn send_urgent(&self, to: NodeId, message: Bytes) {
@@ -252,9 +246,7 @@ impl<P: Platform> Links<P> {
 
     /// Sends an ASK or TOLD frame. Delivery is not guaranteed.
     pub fn ask(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
-        if self.takes_requests(to) {
-            self.post(to, kind, body.into());
-        }
+        self.post(to, kind, body.into());
     }
 
     /// Creates links to the other nodes in `members`. Call [`start`](Self::start) to connect them.
@@ -439,12 +431,11 @@ impl<P: Platform> Links<P> {
         self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
     }
 
-    /// Returns whether a connected node reports that it has a connection to this one too. Releases without gossip are
-    /// assumed to have one.
+    /// Returns whether a connected node reports that it has a connection to this one too.
     pub(crate) fn connects_back(&self, node: NodeId) -> bool {
         let own = self.members().own;
         let reported = self.find_in_gossip(|from, gossip| (from == node).then(|| gossip.addresses.contains_key(&own)));
-        reported.unwrap_or_else(|| self.is_up(node) && self.version(node) < VERSION_WITH_GOSSIP)
+        reported.unwrap_or(false)
     }
 
     /// Returns the applied index that a connected peer reported for the first group.
@@ -496,28 +487,22 @@ impl<P: Platform> Links<P> {
         self.peer(node)?.status.lock().clone()
     }
 
-    /// Sends published messages to all connected nodes that understand them.
+    /// Sends published messages to all connected nodes.
     pub fn spread(&self, channel: &[u8], message: &[u8]) {
-        self.publish(|_, version| version >= VERSION_WITH_REQUESTS, || encode_published(channel, message));
+        self.publish(|_| true, || encode_published(channel, message));
     }
 
     /// Sends a shard channel's message to the connected nodes that host a replica of its slot.
     pub fn spread_to_shard(&self, has_replica: impl Fn(NodeId) -> bool, channel: &[u8], message: &[u8]) {
-        let is_receiver = |node, version| version >= VERSION_WITH_SHARD_MESSAGES && has_replica(node);
-        self.publish(is_receiver, || encode_shard_published(channel, message));
+        self.publish(has_replica, || encode_shard_published(channel, message));
     }
 
-    /// Returns whether `node` is connected and exchanges shard channel messages with this one.
-    pub fn shares_shard_messages(&self, node: NodeId) -> bool {
-        self.version(node) >= VERSION_WITH_SHARD_MESSAGES
-    }
-
-    /// Queues a PUBLISHED frame for the peers that `is_receiver` selects by ID and protocol version.
-    fn publish(&self, is_receiver: impl Fn(NodeId, u32) -> bool, encode: impl Fn() -> Vec<u8>) {
+    /// Queues a PUBLISHED frame for the peers that `is_receiver` selects.
+    fn publish(&self, is_receiver: impl Fn(NodeId) -> bool, encode: impl Fn() -> Vec<u8>) {
         let mut encoded = None;
         for (node, peer) in self.peers.read().iter() {
             let is_connected = peer.connected.load(Ordering::Acquire);
-            if !is_connected || !is_receiver(*node, peer.version.load(Ordering::Relaxed)) {
+            if !is_connected || !is_receiver(*node) {
                 continue;
             }
             let published: &Bytes = encoded.get_or_insert_with(|| encode().into());
@@ -605,9 +590,8 @@ impl<P: Platform> Links<P> {
             knobs::RENEWAL_INTERVAL.record(&P::current(), true);
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
             let reported: Vec<_> = self.members().others().filter_map(start).collect();
-            // A stale copy running alone must not advance its start. Older releases would mistake a delayed HELLO for a
-            // stale copy.
-            if !reported.is_empty() && reported.iter().all(|(node, _)| self.version(*node) >= VERSION_WITH_GOSSIP) {
+            // A stale copy running alone must not advance its start.
+            if !reported.is_empty() {
                 self.renewed.store(run_blocking::<P, _>(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
             }
         }
@@ -744,12 +728,18 @@ impl<P: Platform> Links<P> {
         }
         self.wait_for_hellos().await;
         peer.version.store(answer.greeting.speaks.min(self.own_version()), Ordering::Relaxed);
+        let mut has_reported = false;
+        if answer.greeting.speaks == VERSION_MIN {
+            // Send nothing until the peer has shown which release it runs.
+            has_reported = self.receive_report(node, peer, &mut reader, false, changed).await?;
+        }
+
         peer.since_ms.store(clock_ms::<P>(), Ordering::Relaxed);
         peer.connected.store(true, Ordering::Release);
         changed();
         tokio::select! {
             biased;
-            end = self.receive_status(node, peer, &mut reader, changed) => end,
+            end = self.receive_status(node, peer, &mut reader, has_reported, changed) => end,
             end = peer.write_to(&mut writer, &self.sent) => end,
         }
     }
@@ -761,32 +751,50 @@ impl<P: Platform> Links<P> {
         node: NodeId,
         peer: &Peer<P>,
         reader: &mut BufReader<ReadHalf<Wire>>,
+        mut has_reported: bool,
         changed: &impl Fn(),
     ) -> io::Result<()> {
-        let mut body = Vec::new();
-        let mut has_reported = false;
         loop {
-            self.check_version(node, peer.version.load(Ordering::Relaxed))?;
-            body.clear();
-            match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
-                FrameKind::Raft if body.is_empty() => {}
-                FrameKind::Status => {
-                    let report = Gossip::decode(&body).ok_or_else(|| broken("unrecognized status report"))?;
-                    *peer.vitals.lock() = Vitals::decode(&body);
-                    has_reported = true;
-                    if self.record_report(node, peer, report) {
-                        changed();
-                    }
+            has_reported |= self.receive_report(node, peer, reader, has_reported, changed).await?;
+        }
+    }
+
+    /// Receives a peer's next status report, or its notice that this node must stop. Returns whether it was a report.
+    async fn receive_report(
+        &self,
+        node: NodeId,
+        peer: &Peer<P>,
+        reader: &mut BufReader<ReadHalf<Wire>>,
+        has_reported: bool,
+        changed: &impl Fn(),
+    ) -> io::Result<bool> {
+        let version = peer.version.load(Ordering::Relaxed);
+        self.check_version(node, version)?;
+        let mut body = Vec::new();
+        match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
+            FrameKind::Status => {
+                let report = Gossip::decode(&body).ok_or_else(|| broken("unrecognized status report"))?;
+                let is_unsupported = version == VERSION_MIN && !is_previous_release(self.members().program, &report.0);
+                peer.is_unsupported.store(is_unsupported, Ordering::Relaxed);
+                if is_unsupported {
+                    return Err(broken(UNSUPPORTED_PEER));
                 }
-                FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
-                    if let Some(address) = &self.members().address(node) {
-                        self.has_met_cluster(address);
-                    }
-                    let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
+
+                *peer.vitals.lock() = Vitals::decode(&body);
+                if self.record_report(node, peer, report) {
                     changed();
                 }
-                _ => return Err(broken("unrecognized message")),
+                Ok(true)
             }
+            FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
+                if let Some(address) = &self.members().address(node) {
+                    self.has_met_cluster(address);
+                }
+                let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
+                changed();
+                Ok(false)
+            }
+            _ => Err(broken("unrecognized message")),
         }
     }
 
@@ -848,20 +856,9 @@ impl<P: Platform> Links<P> {
         Ok(is_admitted.then(|| -> Wire { Box::new(join(reader, writer)) }))
     }
 
-    /// Returns the protocol version negotiated with `node`, or 0 if it is not connected.
-    pub fn version(&self, node: NodeId) -> u32 {
-        let peer = self.peer(node).filter(|peer| peer.connected.load(Ordering::Acquire));
-        peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
-    }
-
     /// Returns the protocol version last negotiated with `node`, or `None` if it has not connected since startup.
     pub fn last_version(&self, node: NodeId) -> Option<u32> {
         Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
-    }
-
-    /// Returns whether a connected node understands more than Raft messages.
-    pub fn takes_requests(&self, node: NodeId) -> bool {
-        self.version(node) >= VERSION_WITH_REQUESTS
     }
 }
 

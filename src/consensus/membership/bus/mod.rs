@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::address::ListedNode;
-use crate::cluster::bus::format::{FrameKind, Hello, PassedClient};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::frames::format::{FrameKind, Hello, PassedClient};
+use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use aidb_engine::env::NodeId;
 use passwords::Passwords;
 use transport::Wire;
@@ -65,7 +65,7 @@ pub trait LinkOwner: Send + Sync {
         to: mpsc::Sender<Outcome>,
     );
 
-    /// Handles an ASK or TOLD frame from an older release. Returns false if it is not understood.
+    /// Handles an ASK or TOLD frame. Returns false if it is not understood.
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;
 
     /// Delivers a published message to local subscribers.

@@ -15,8 +15,8 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::cluster::bus::format::Hello;
-use crate::cluster::bus::gossip::format::Proof;
+use crate::cluster::frames::format::Hello;
+use crate::cluster::frames::gossip::format::Proof;
 use aidb_engine::base::coding::put_u64;
 
 /// The rejection message for a server without a valid password proof.

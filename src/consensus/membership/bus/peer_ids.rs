@@ -11,7 +11,7 @@
 use std::path::Path;
 
 use super::incarnations::Incarnations;
-use crate::cluster::bus::format::{Greeting, Start};
+use crate::cluster::frames::format::{Greeting, Start};
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;

@@ -15,10 +15,11 @@ use tokio::sync::mpsc;
 
 use super::LinkOwner;
 use super::frame::{Handshake, frame, read_frame, read_hello, write_frame};
-use super::link::{Links, VERSION_WITH_REQUESTS, connect};
+use super::link::{Links, connect};
 use super::transport::{Sockets, Wire, broken};
-use crate::cluster::bus::format::{FrameKind, Purpose};
-use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
+use super::versions::{UNSUPPORTED_PEER, VERSION_MIN};
+use crate::cluster::frames::format::{FrameKind, Purpose};
+use crate::cluster::frames::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::membership::address::ListedNode;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
@@ -92,10 +93,10 @@ impl<P: Platform> Requester<P> {
     /// Sends a request, and returns its first reply.
     ///
     /// # Errors
-    /// Fails if the connection breaks, the reply times out, or the peer does not support requests.
+    /// Fails if the connection breaks, the reply times out, or the peer's release is too old.
     pub async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
-        if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
-            return Err(broken("the peer runs an older version that does not support requests: upgrade aikv there"));
+        if self.other.greeting.speaks < VERSION_MIN {
+            return Err(broken(UNSUPPORTED_PEER));
         }
         let exchange = async {
             write_frame(&mut self.wire, FrameKind::Request, &encode_request(kind, data)).await?;

@@ -21,9 +21,6 @@
 //!
 //! raft-rs does not allow resetting the applied index or the membership, so the algorithm [restarts](RaftCore::restart)
 //! from the durable state, which is as safe as crash recovery.
-//!
-//! **Limit:** a leader running an older release only understands the raft-rs snapshot request, and the replica
-//! acknowledges no entries until that request is answered.
 
 use super::{ELECTION_TICKS, RaftCore, RaftStorage};
 use crate::raft::log::BASE;
@@ -36,8 +33,7 @@ use aidb_engine::env::Env;
 use aidb_engine::planted;
 use std::cmp::Reverse;
 
-/// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
-/// has sent no heartbeat is assumed dead.
+/// After this many ticks, a leader that has sent no heartbeat is assumed dead.
 const LEADER_TIMEOUT_TICKS: u64 = 20;
 /// The timeout for heartbeats while a snapshot is arriving, because they share a possibly slow link with its chunks.
 const RECEIVING_TIMEOUT_TICKS: u64 = 150;
@@ -83,7 +79,6 @@ struct LeaderStatus {
     term: u64,
     fitness: Option<Fitness>,
     anchor: u64,
-    first_tick: u64,
     last_tick: u64,
     /// Whether another replica has campaigned since the last heartbeat.
     is_contested: bool,
@@ -312,7 +307,7 @@ impl<E: Env> RaftCore<E> {
         let now = self.ticks;
         let mut source = match self.repair.source {
             Some(source) if source.term == term => source,
-            _ => LeaderStatus { term, fitness: None, anchor: 0, first_tick: now, last_tick: now, is_contested: false },
+            _ => LeaderStatus { term, fitness: None, anchor: 0, last_tick: now, is_contested: false },
         };
 
         source.last_tick = now;
@@ -341,12 +336,9 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn tick_repair(&mut self) {
         // The seed data exists on only one disk, so no write may commit until it has been replicated.
         let awaits_seed_data = self.lacks_data() && self.next_base().term == BASE.term;
-        // A leader on an older release reports no condition and only understands the raft-rs request.
-        let has_legacy_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
-        planted!(self.log(), "repair_stops_logging" => let has_legacy_leader = true);
-        // A request from an earlier term does not count, because the new leader has had no time to report.
-        let has_asked_leader = self.repair.requested_in == Some(self.node.raft.term);
-        if awaits_seed_data || (has_legacy_leader && has_asked_leader) {
+        let is_logging = !awaits_seed_data;
+        planted!(self.log(), "repair_stops_logging" => let is_logging = is_logging && self.repair.requested_in != Some(self.node.raft.term));
+        if !is_logging {
             // raft-rs rejects the request if there is no leader or one is already pending. The next tick retries.
             let _ = self.node.request_snapshot();
         }
@@ -404,8 +396,7 @@ impl<E: Env> RaftCore<E> {
         }
 
         match source.fitness {
-            // A leader that has reported nothing for this long runs an older release.
-            None => source.last_tick - source.first_tick >= LEADER_TIMEOUT_TICKS,
+            None => false,
             // The leader can only supply a spliced snapshot, taken at the anchor.
             Some(Fitness::Unreadable) => {
                 let is_at_anchor = self.repair.anchor.is_some_and(|anchor| anchor.index == self.applied_to());

@@ -1,6 +1,7 @@
 //! Tests a snapshot transfer between two nodes, one round trip at a time.
 
 use super::*;
+use crate::raft::Members;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::Entry;
 use crate::raft::wire::format::decode_messages;
@@ -59,7 +60,7 @@ impl StateMachine for Counter {
         Ok(())
     }
 
-    fn apply(&self, _: &[Entry]) -> Result<()> {
+    fn apply(&self, _: &[Entry], _: &Members) -> Result<()> {
         Ok(())
     }
 

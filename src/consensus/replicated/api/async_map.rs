@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command_data::{check_size, checked};
-use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::format::{Write, begin_entry, put_write};
+use crate::cluster::frames::request::format::RequestKind;
 use crate::membership::changes::Unanswered;
 use crate::replicated::client::backlog::{Charge, Drain};
 use crate::replicated::client::call_queue::CallQueue;

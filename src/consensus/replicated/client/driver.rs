@@ -24,7 +24,6 @@ use crate::replicated::node::MapNode;
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
-use aidb_engine::base::release::Need;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::NodeId;
 use aidb_engine::planted;
@@ -97,11 +96,8 @@ impl<'s, P: Platform> Driver<'s, P> {
         if self.queue.writes && self.session == NO_SESSION {
             body.extend(Request::Begin.encode());
         } else {
-            let unsupported = self.take_calls(node.protocol_with(leader), &mut body, &mut tickets);
+            self.take_calls(&mut body, &mut tickets);
             if tickets.is_empty() {
-                if let Some((ticket, need)) = unsupported {
-                    self.queue.withdraw(ticket, node.lacks(leader, need), true);
-                }
                 return true;
             }
         }
@@ -120,19 +116,11 @@ impl<'s, P: Platform> Driver<'s, P> {
         skips_backoff
     }
 
-    /// Appends calls from the front of the queue to `body` and their tickets to `tickets`. If it stops at a call that a
-    /// leader at `protocol` cannot execute, returns that call's ticket and required feature.
-    fn take_calls(&self, protocol: u32, body: &mut Vec<u8>, tickets: &mut Vec<u64>) -> Option<(u64, Need<'static>)> {
-        let mut unsupported = None;
+    /// Appends calls from the front of the queue to `body` and their tickets to `tickets`.
+    fn take_calls(&self, body: &mut Vec<u8>, tickets: &mut Vec<u64>) {
         self.queue.begin_attempt(|ticket, request| {
             let is_large = || knobs::ATTEMPT_BYTES_MAX.is_exceeded(&P::current(), body.len() + request.len());
             if !tickets.is_empty() && (tickets.len() >= self.window || is_large()) {
-                return false;
-            }
-            if let Some(need) = Request::need(request)
-                && need.release.protocol() > protocol
-            {
-                unsupported = Some((ticket, need));
                 return false;
             }
 
@@ -140,7 +128,6 @@ impl<'s, P: Platform> Driver<'s, P> {
             tickets.push(ticket);
             true
         });
-        unsupported
     }
 
     /// Sends an attempt and retransmits it until any transmission is answered. Returns `None` if an answer can no

@@ -26,8 +26,7 @@ use crate::raft::{LeaderTerm, not_leader};
 use crate::replicated::Revision;
 use crate::replicated::api::command_data::Lifetime;
 use crate::replicated::format::{
-    self, Attempt, CALLS_MAX, LEASES, LOCK_OWNERS, LeaseOrder, LockOwner, Lookup, NEVER, Operation, REVISION_BYTES,
-    Request,
+    self, Attempt, CALLS_MAX, LeaseOrder, LockOwner, Lookup, NEVER, Operation, REVISION_BYTES, Request,
 };
 use crate::replicated::format::{
     NO_LEASE, NO_SESSION, SessionRecord, Verdict, encode_reply, malformed, numbered, split_number,
@@ -153,7 +152,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 has_granted |= matches!(operation, Some(Operation::Grant(_)));
 
                 let mut term = self.term()?;
-                match self.admit(&mut term, from, request, operation.as_ref(), replies.is_empty())? {
+                match self.admit(&mut term, request, operation.as_ref(), replies.is_empty())? {
                     Admission::Now => {}
                     Admission::AfterPause if replies.is_empty() => return Ok(Verdict::NotLeader),
                     Admission::AfterPause | Admission::NextTurn => break,
@@ -162,7 +161,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 match request {
                     Request::Begin => self.begin_session(&mut term, from, attempt.number)?,
                     Request::Get(key) => self.look_up(term, key)?,
-                    Request::Index => self.view_time(&term, from),
+                    Request::Index => self.view_time(&term),
                     _ => {
                         self.record(term, &mut session, (attempt.first_call, call), (&envelope, request), operation)?
                     }
@@ -184,7 +183,6 @@ impl<'n, P: Platform> Leader<'n, P> {
     fn admit(
         &self,
         term: &mut Term<'_, P>,
-        from: NodeId,
         request: Request<'_>,
         operation: Option<&Operation<&[u8]>>,
         is_first: bool,
@@ -195,10 +193,9 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         // Each attempt pays for one expiry batch, however many keys are due.
         term.advance();
-        let mut has_expired = false;
         if is_first {
             match term.expire_batch() {
-                Ok(has_staged) => has_expired = has_staged,
+                Ok(_) => {}
                 // A full disk must not block reads, or the deletes that would free space.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => term.state.time.expire_unstored(),
                 Err(error) => return Err(error),
@@ -230,13 +227,6 @@ impl<'n, P: Platform> Leader<'n, P> {
         // session has replaced its own.
         if let Some(owner) = request.lock_owner() {
             term.revoke_orphans(owner)?;
-        }
-
-        // Views on older releases cannot hide expired keys, so they wait for the last expiry batch.
-        let has_hidden_keys = term.has_due_keys(term.state.time.expired_ms());
-        let has_used_turn = has_expired || !is_first;
-        if request == Request::Index && has_hidden_keys && has_used_turn && !self.node.has(from, LEASES) {
-            return Ok(Admission::NextTurn);
         }
         Ok(Admission::Now)
     }
@@ -291,11 +281,8 @@ impl<'n, P: Platform> Leader<'n, P> {
     }
 
     /// Returns the suffix of a view reply: the expiry cutoff for hiding keys, or nothing.
-    fn view_time(&self, term: &Term<'_, P>, from: NodeId) -> Vec<u8> {
-        match term.hidden_until(term.state.time.expired_ms()) {
-            Some(hidden_ms) if self.node.has(from, LEASES) => numbered(hidden_ms, &[]),
-            _ => Vec::new(),
-        }
+    fn view_time(&self, term: &Term<'_, P>) -> Vec<u8> {
+        term.hidden_until(term.state.time.expired_ms()).map(|hidden_ms| numbered(hidden_ms, &[])).unwrap_or_default()
     }
 
     /// Reads a session, or `None` if it has expired.
@@ -420,9 +407,6 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         let has_applied = applied.is_ok();
         let admitted = applied.and_then(|effect| {
-            if staging.creates_first_map {
-                self.node.admit_first_map()?;
-            }
             term.admit_deadline(staging.deadline_ms_min, rules)?;
             Ok(effect)
         });
@@ -503,15 +487,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         &self,
         term: &mut Term<'_, P>,
         order: &LeaseOrder<&[u8]>,
-        mut owner: Option<LockOwner>,
+        owner: Option<LockOwner>,
         batch: &mut WriteBatch,
     ) -> Result<CallEffect> {
-        // Omit the owner only if a node is known to be older. Just after a restart, the release of a disconnected node
-        // may be unknown, which is harmless because 0.2.0 ignores the field.
-        if owner.is_some() && self.node.membership.links.members().all().any(|node| !self.node.has(node, LOCK_OWNERS)) {
-            owner = None;
-        }
-
         let now_ms = term.state.time.now_ms();
         let Some(granted) = term.state.holders.grant(&self.store, order, owner, now_ms, batch)? else {
             return Ok(CallEffect::default());

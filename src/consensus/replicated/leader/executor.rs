@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::calls::Leader;
 use crate::membership::STALL_PAUSE;
 use crate::raft::Confirmation;
-use crate::replicated::format::{Answer, Attempt, EXPIRY, Request, Verdict, encode_reply, numbered, split_number};
+use crate::replicated::format::{Answer, Attempt, Request, Verdict, encode_reply, numbered, split_number};
 use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
 use aidb_engine::base::ErrorKind;
@@ -170,7 +170,7 @@ impl<P: Platform> Executor<P> {
 }
 
 fn send_queued_notice<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
-    if node.has(to, EXPIRY) && node.membership.lead(GROUP).is_some() {
+    if node.membership.lead(GROUP).is_some() {
         node.send_answer(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
     }
 }

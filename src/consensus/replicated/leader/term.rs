@@ -24,7 +24,7 @@ use crate::replicated::storage::expiry::{self, ScheduleStart, stored_number};
 use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
-use aidb_engine::base::{ErrorKind, Result};
+use aidb_engine::base::Result;
 use aidb_engine::env::{Mono, MutexGuard};
 use aidb_engine::lsm::WriteBatch;
 use aidb_engine::planted;
@@ -126,23 +126,15 @@ impl<'a, P: Platform> Term<'a, P> {
         StagingRules {
             has_deadlines: self.state.schedule.due_ms() != NEVER,
             expired_ms: time.expiring_ms(),
-            is_provisional: time.is_provisional() && self.may_shift_deadlines(),
+            is_provisional: time.is_provisional(),
             recording: self.state.recording,
         }
-    }
-
-    /// Returns false if a node may run a release whose leaders do not shift provisional deadlines. Just after a restart
-    /// that is not known yet. The deadlines are then marked anyway, because older releases ignore the marks.
-    fn may_shift_deadlines(&self) -> bool {
-        let checked = self.node.check_all_have(LEASES);
-        planted!(P::current(), "replicated_deadline_before_metadata" => return checked.is_ok());
-        checked.err().is_none_or(|error| *error.kind() == ErrorKind::NotLeader)
     }
 
     /// Prepares to write a batch that was staged under `rules` and whose earliest deadline is `deadline_ms`.
     pub(crate) fn admit_deadline(&mut self, deadline_ms: u64, rules: StagingRules) -> Result<()> {
         if deadline_ms != NEVER {
-            self.node.admit(EXPIRY)?;
+            self.node.membership.node.engine().require(EXPIRY)?;
             self.state.schedule.note(deadline_ms);
             self.state.time.has_provisional |= rules.is_provisional;
         }
@@ -183,7 +175,7 @@ impl<'a, P: Platform> Term<'a, P> {
             return Ok(());
         }
         assert!(!self.state.is_in_call, "revision tracking must not start during a call");
-        self.node.admit(LEASES)?;
+        self.node.membership.node.engine().require(LEASES)?;
 
         let mut start = None;
         let mut add = |position: Revision, batch: &mut WriteBatch| {

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::replicated::AsyncReplicated;
-use crate::replicated::format::{LOCK_OWNERS, LockOwner, Lookup, decode_leases, malformed};
+use crate::replicated::format::{LockOwner, Lookup, decode_leases, malformed};
 use crate::replicated::node::MapNode;
 use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
@@ -45,7 +45,7 @@ struct Claim<P: Platform> {
 
 #[derive(Default)]
 enum State<P: Platform> {
-    /// The node is closed, or must stay compatible with a release whose locks have no owner.
+    /// The node is closed.
     #[default]
     Unclaimed,
     Claimed(Claim<P>),
@@ -61,10 +61,6 @@ pub(crate) struct Ownership<P: Platform>(Mutex<P, State<P>>);
 impl<P: Platform> Ownership<P> {
     /// Claims `dir` each time that `node` has been opened in it. Returns false if the caller must try again. Blocks.
     pub(crate) fn claim(&self, dir: &Path, node: &MapNode<P>) -> bool {
-        if !node.has(node.membership.number, LOCK_OWNERS) {
-            return true;
-        }
-
         let directory = node.membership.node.identity();
         let is_first_attempt = match &mut *self.0.lock() {
             State::Claimed(claim) => {
@@ -125,7 +121,7 @@ impl<P: Platform> Ownership<P> {
         };
 
         loop {
-            shared.changes.until(|| shared.leader().is_some_and(|(node, leader)| node.has(leader, LOCK_OWNERS))).await;
+            shared.changes.until(|| shared.leader().is_some()).await;
             let owner = match *self.0.lock() {
                 State::Claimed(Claim { owner, is_restart: true, .. }) => Some(owner),
                 State::Claimed(_) | State::Unclaimed => return,

@@ -16,10 +16,9 @@ use super::expiry::stored_number;
 use crate::replicated::format::{HighWaterMarks, LAST_LEASE, LEASES, NO_LEASE, RECORDING, numbered, put_revision};
 use crate::replicated::{Revision, View};
 use crate::runtime::Platform;
-use aidb_engine::base::release::Release;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::{read_file, write_file_atomic};
-use aidb_engine::lsm::{Options, WriteBatch};
+use aidb_engine::lsm::WriteBatch;
 use aidb_engine::store::Store;
 
 /// The file in a backup that holds its [`HighWaterMarks`].
@@ -45,14 +44,10 @@ fn first_index_after<P: Platform>(last: u64) -> u64 {
     first_index(last, env.wall().millis(), env.rand_u64())
 }
 
-fn allows(options: &Options, release: Release) -> bool {
-    options.compatible_with.is_none_or(|limit| limit >= release)
-}
-
 /// Prepares the recovered data in `store`, whose log ended at `last`, and returns the new log's first index.
-pub(crate) fn continue_after_recovery<P: Platform>(store: &dyn Store, last: u64, options: &Options) -> Result<u64> {
+pub(crate) fn continue_after_recovery<P: Platform>(store: &dyn Store, last: u64) -> Result<u64> {
     let first = first_index_after::<P>(last);
-    if allows(options, Release::V0_3_0) && store.get(RECORDING)?.is_some() {
+    if store.get(RECORDING)?.is_some() {
         // Any key may have lost a write, so all of them report the recovery as their last change.
         let mut record = Vec::new();
         put_revision(&mut record, Revision::after(0, first));
@@ -64,10 +59,7 @@ pub(crate) fn continue_after_recovery<P: Platform>(store: &dyn Store, last: u64,
 }
 
 /// Records the revision and the last lease ID of `view` in its backup.
-pub(crate) fn save_marks<P: Platform>(view: &View, backup: &Path, options: &Options) -> Result<()> {
-    if !allows(options, Release::V0_3_0) {
-        return Ok(());
-    }
+pub(crate) fn save_marks<P: Platform>(view: &View, backup: &Path) -> Result<()> {
     let lease = stored_number(&*view.store.clone()?, LAST_LEASE)?.unwrap_or(NO_LEASE);
     let marks = HighWaterMarks { index: view.revision.index, lease };
     let path = backup.join(MARKS_FILE);
@@ -75,7 +67,7 @@ pub(crate) fn save_marks<P: Platform>(view: &View, backup: &Path, options: &Opti
 }
 
 /// Prepares `store`, which is being restored from `backup`, and returns the new log's first index.
-pub(crate) fn continue_after_restore<P: Platform>(store: &dyn Store, backup: &Path, options: &Options) -> Result<u64> {
+pub(crate) fn continue_after_restore<P: Platform>(store: &dyn Store, backup: &Path) -> Result<u64> {
     let path = backup.join(MARKS_FILE);
     let corrupt = || Error::corruption(&path, 0, "checksum mismatch: delete this file to restore without it");
     let marks = match read_file(P::current().disk(), &path) {
@@ -85,7 +77,7 @@ pub(crate) fn continue_after_restore<P: Platform>(store: &dyn Store, backup: &Pa
         Err(error) => return Err(Error::io("read", &path, error)),
     };
 
-    if marks.lease != NO_LEASE && allows(options, LEASES.release) {
+    if marks.lease != NO_LEASE {
         store.require(LEASES)?;
         let mut batch = WriteBatch::new();
         batch.put(LAST_LEASE, numbered(marks.lease, &[]));

@@ -57,7 +57,6 @@ impl<P: Platform> AsyncReplicated<P> {
                 return Ok(map);
             }
 
-            calls.shared.node()?.check_none_lacks_maps()?;
             let created = calls.merge_record(&name, &map.codec.new_record()).await;
             // If another node was first, this names the difference. Opening has no outcome that could be unknown.
             match (calls.find_map(&definition, &name).await?, created) {

@@ -72,9 +72,7 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// [`VersionMismatch`](aidb_engine::ErrorKind::VersionMismatch) if the map has another version, and
     /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema. The
-    /// cluster's first map also fails while a node runs
-    /// release 0.4.0 or earlier, has [`compatible_with`](aidb_engine::Options::compatible_with) set, or has not connected to
-    /// the leader since that started. The errors from [`snapshot`](Self::snapshot) also apply.
+    /// errors from [`snapshot`](Self::snapshot) also apply.
     pub fn map<K: Key, V: 'static, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, P>> {
         let definition = Definition::of(definition);
         let known = self.calls.shared.maps.find(&definition);

@@ -6,15 +6,9 @@ use super::format::{Envelope, MAP_KEYS, MARKER, record_key};
 use super::reserved::has_maps;
 use crate::cluster::TYPED_MAPS_KEY;
 use crate::replicated::format::{NEVER, NO_LEASE, without_prefix};
-use crate::replicated::node::MapNode;
 use crate::replicated::storage::staging::Staging;
-use crate::runtime::Platform;
-use aidb_engine::Release;
 use aidb_engine::base::{Error, Result};
 use aidb_engine::typed::external::ExternalRecord;
-
-/// The entry in a node's status that says that its untyped API keeps out of typed maps.
-pub(crate) const MAPS_FEATURE: &str = "typed-maps";
 
 /// The records that the writes of one call depend on, by the name of the map.
 #[derive(Clone, Debug, Default)]
@@ -83,48 +77,5 @@ impl Staging<'_> {
         self.creates_first_map = true;
         self.batch.put(TYPED_MAPS_KEY, []);
         self.put(MAP_KEYS.0, MARKER, NEVER, NO_LEASE)
-    }
-}
-
-/// Fails if the node must stay compatible with a release whose untyped API would treat maps as its own keys.
-pub(crate) fn check_compatibility(compatible_with: Option<Release>) -> Result<()> {
-    match compatible_with {
-        Some(limit) if limit <= Release::V0_4_0 => Err(Error::invalid_argument(format_args!(
-            "release {limit} has no replicated typed maps, and Options::compatible_with names it: open the node without it"
-        ))),
-        _ => Ok(()),
-    }
-}
-
-impl<P: Platform> MapNode<P> {
-    /// Fails if this node, or one that it has heard from, rules out typed maps.
-    pub(crate) fn check_none_lacks_maps(&self) -> Result<()> {
-        check_compatibility(self.cluster.compatible_with)?;
-        let links = &self.membership.links;
-        let members = links.members();
-        let lacks_maps =
-            |node: &_| links.status(*node).is_some_and(|status| !status.settings.contains_key(MAPS_FEATURE));
-        match members.others().find(lacks_maps) {
-            Some(node) => Err(Error::invalid_argument(format_args!(
-                "{} runs a release without typed maps, or names one in Options::compatible_with: upgrade all nodes first",
-                members.node(node)
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Fails unless all nodes are known to allow typed maps. The error is `NotLeader` if the call should be retried.
-    pub(crate) fn admit_first_map(&self) -> Result<()> {
-        self.check_none_lacks_maps()?;
-        let links = &self.membership.links;
-        let members = links.members();
-        match members.others().find(|node| links.status(*node).is_none()) {
-            Some(node) if links.is_up(node) => Err(Error::not_leader()),
-            Some(node) => Err(Error::timed_out(format_args!(
-                "the cluster's first typed map needs every node's consent, and {} is not connected: start or forget it",
-                members.node(node)
-            ))),
-            None => Ok(()),
-        }
     }
 }

@@ -90,11 +90,6 @@ pub struct Cache<P: Platform = StdEnv> {
     followed: Followed<Cached, P>,
 }
 
-// The field stops the background task, but this implementation is part of the released API.
-impl<P: Platform> Drop for Cache<P> {
-    fn drop(&mut self) {}
-}
-
 impl<P: Platform> Cache<P> {
     /// Loads the keys from `view` and spawns the background task. Must be called on the node's runtime.
     pub(crate) fn start(calls: AsyncReplicated<P>, prefix: Vec<u8>, view: &View) -> Result<Cache<P>> {

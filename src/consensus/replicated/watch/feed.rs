@@ -15,9 +15,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::dispatch::{Delivery, Dispatch, WatchedKeys};
-use crate::cluster::bus::format::FrameKind;
+use crate::cluster::frames::format::FrameKind;
 use crate::raft::{Entry, GroupId};
-use crate::replicated::format::EXPIRY;
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::sync::promise::Call;
 use crate::replicated::sync::wakeup::Wakeup;
@@ -193,9 +192,7 @@ impl<P: Platform> MapNode<P> {
 
         self.be_prompt();
         for node in self.membership.links.members().others() {
-            if self.has(node, EXPIRY) {
-                self.membership.links.ask(node, FrameKind::Ask, Vec::new());
-            }
+            self.membership.links.ask(node, FrameKind::Ask, Vec::new());
         }
     }
 

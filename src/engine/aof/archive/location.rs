@@ -69,21 +69,20 @@ fn allows_http() -> bool {
 }
 
 /// Returns whether `endpoint` is a plain HTTP URL on this machine.
-#[cfg(any(feature = "s3", test))]
+#[cfg(feature = "s3")]
 fn is_local(endpoint: &str) -> bool {
-    let Some(authority) = endpoint.strip_prefix("http://").and_then(|rest| rest.split('/').next()) else {
-        return false;
-    };
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if port.parse::<u16>().is_ok() => host,
-        _ => authority,
-    };
     // LocalStack's documented name resolves to 127.0.0.1.
-    ["localhost", "localhost.", "localhost.localdomain", "localhost.localstack.cloud"].contains(&host)
-        || host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+    const NAMES: [&str; 4] = ["localhost", "localhost.", "localhost.localdomain", "localhost.localstack.cloud"];
+    url::Url::parse(endpoint).is_ok_and(|url| match url.host() {
+        _ if url.scheme() != "http" => false,
+        Some(url::Host::Domain(name)) => NAMES.contains(&name),
+        Some(url::Host::Ipv4(address)) => address.is_loopback(),
+        Some(url::Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
+    })
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "s3"))]
 mod tests {
     use super::is_local;
 

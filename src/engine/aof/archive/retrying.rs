@@ -1,7 +1,8 @@
 //! [`Retrying`] rides out bucket outages, so that long transfers do not have to start over.
 //!
-//! The S3 client retries a request for a few seconds, whereas this wrapper retries the whole call for minutes. Deletes
-//! are not retried, since no transfer depends on them.
+//! The S3 client retries a request for a few seconds, whereas this wrapper retries the whole call for minutes. The
+//! client cannot do that itself: it neither signs a request again nor repeats a put whose outcome is unknown, and it
+//! cannot be cancelled. Deletes are not retried, since no transfer depends on them.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::Result;

@@ -1,7 +1,7 @@
 //! [`SortedMap`]: an ordered map that compiles to a fraction of the code of a `BTreeMap`.
 //!
 //! Use it for bookkeeping, such as keyspaces, files, nodes and connections. Keep `BTreeMap` for user keys, of which
-//! there can be many millions, and for released signatures. The methods behave like those of `BTreeMap`.
+//! there can be many millions. The methods behave like those of `BTreeMap`.
 //!
 //! The entries are held in sorted chunks, like the leaves of a B-tree with a single root. A small map is just one
 //! sorted `Vec`. A change moves entries within one or two chunks. Only splitting or merging a chunk shifts the list of

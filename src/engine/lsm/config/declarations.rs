@@ -4,7 +4,6 @@ use super::disk_limit::DiskLimit;
 use super::options::{KeyspaceOptions, Options};
 use super::prefix_filter::PrefixFilter;
 use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
-use crate::base::release::Release;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 
@@ -38,11 +37,8 @@ impl Declarations {
     /// Returns the prefix filters that new tables get, by keyspace name.
     ///
     /// They need no format marker, because earlier releases read such tables correctly and ignore the prefixes.
-    pub(in crate::lsm) fn prefix_filters(&self, options: &Options) -> SortedMap<String, PrefixFilter> {
-        match options.compatible_with {
-            Some(release) if release < Release::V0_3_0 => SortedMap::new(),
-            _ => self.prefix_filters.clone(),
-        }
+    pub(in crate::lsm) fn prefix_filters(&self) -> SortedMap<String, PrefixFilter> {
+        self.prefix_filters.clone()
     }
 
     /// Checks all names and options, so that a mistake is reported before the directory is touched.

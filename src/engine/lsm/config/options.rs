@@ -107,8 +107,7 @@ pub struct Options {
     /// memory.
     ///
     /// With a budget, the memtable, cache, table and level sizes below become upper limits. Once the database is large,
-    /// new tables use partitioned indexes and filters, which are loaded through the block cache. Releases before 0.2.0
-    /// cannot open such a database, so set [`compatible_with`](Options::compatible_with) if you may need to downgrade.
+    /// new tables use partitioned indexes and filters, which are loaded through the block cache.
     ///
     /// An open iterator pins its memtables and the cache shrinks to compensate, so many long-lived iterators can exceed
     /// the budget, as can one very large batch.
@@ -249,12 +248,15 @@ pub struct Options {
     pub separated_value_bytes_min: Option<usize>,
     /// Receives flush, compaction, table, stall and error events. Default none.
     pub listener: Option<Arc<dyn Listener>>,
-    /// The oldest release that must remain able to open the database. With the default, `None`, new formats are written
-    /// as soon as they are useful, after which older releases refuse to open it.
+    /// The release that must remain able to open the database, which can be no older than [`Release::PREVIOUS`]. With
+    /// the default, `None`, new formats are written as soon as they are useful, after which that release refuses it.
     ///
     /// Set this during an upgrade if you want to be able to downgrade. Operations that need a newer format then fail,
-    /// as does opening a database that already uses one. The exception is a WAL with compact frames, which is converted.
+    /// as does opening a database that already uses one.
     pub compatible_with: Option<Release>,
+    /// Keeps a WAL with full frames from switching to compact ones, for backups and tests.
+    #[doc(hidden)]
+    pub keeps_wal_layout: bool,
 }
 
 impl Default for Options {
@@ -292,6 +294,7 @@ impl Default for Options {
             separated_value_bytes_min: None,
             listener: None,
             compatible_with: None,
+            keeps_wal_layout: false,
         }
     }
 }
@@ -302,6 +305,7 @@ impl Options {
     /// # Errors
     /// [`ErrorKind::InvalidArgument`](crate::ErrorKind::InvalidArgument) with the first field out of range.
     pub fn validate(&self) -> Result<()> {
+        self.compatible_with.map_or(Ok(()), Release::check_supported)?;
         check_range("memtable_bytes", self.memtable_bytes as u64, 4 << 10, 4 << 30)?;
         check_range("immutable_memtables_max", self.immutable_memtables_max as u64, 1, 16)?;
         check_range("block_bytes", self.block_bytes as u64, BLOCK_BYTES_MIN as u64, BLOCK_BYTES_MAX as u64)?;

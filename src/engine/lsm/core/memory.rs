@@ -29,7 +29,7 @@ use crate::lsm::versions::tree::TreeState;
 use crate::planted;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The format feature required for partitioned indexes and filters.
 const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "partitioned-indexes" };
@@ -104,8 +104,6 @@ pub(in crate::lsm) struct MemoryAccount {
     active_memtable_bytes: AtomicU64,
     /// Flushed memtables that readers still hold.
     held_memtable_bytes: AtomicU64,
-    /// Whether the engine is part of a cluster in which some nodes may run an older release.
-    has_older_peers: AtomicBool,
     /// Updated whenever a tree changes. The lock is never held during an `Env` operation.
     sizes: Mutex<Sizes>,
 }
@@ -155,11 +153,6 @@ impl MemoryAccount {
         self.sort_bytes.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
     }
 
-    /// Sets whether any cluster node may run an older release. Returns true if the value changed.
-    pub(in crate::lsm) fn set_has_older_peers(&self, has_older_peers: bool) -> bool {
-        self.has_older_peers.swap(has_older_peers, Ordering::Relaxed) != has_older_peers
-    }
-
     pub(in crate::lsm) fn spare_cache_bytes(&self) -> u64 {
         self.spare_cache_bytes.load(Ordering::Relaxed)
     }
@@ -205,10 +198,8 @@ impl MemoryAccount {
     /// Returns the budget, or `None` if new tables must not be partitioned.
     fn budget_for_partitions<E: Env>(&self, core: &Core<E>) -> Option<Budget> {
         planted!(core.env, "memory_indexes_stay_whole" => return None);
-        let is_compatible = core.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
         // Writing a format marker takes a new MANIFEST, which could block the flush that frees a full disk.
-        let may_write_marker = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
-        let is_allowed = is_compatible && (may_write_marker || core.gate.has_marker_of(PARTITIONS.release));
+        let is_allowed = !core.space.is_full() || core.gate.has_marker_of(PARTITIONS.release);
         if is_allowed { self.budget(&core.options) } else { None }
     }
 

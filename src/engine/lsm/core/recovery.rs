@@ -82,8 +82,8 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let mut found = Found::list(&env, dir)?;
     let mut durable = found.read_manifest(&env, &options)?;
     durable.trees.retain(|id, tree| tree.name != staged_name(*id));
-    if durable.marker.is_some() {
-        env.observe(&GateEvent::FoundMark);
+    if let Some(marker) = &durable.marker {
+        env.observe(&GateEvent::FoundMark(marker.need(dir)?.release));
     }
 
     let gate = Gate::open(dir, durable.marker.as_ref(), options.compatible_with)?;
@@ -107,7 +107,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
     let live: SortedSet<_> = durable.trees.values().concat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
-    let layout = if durable.has_compact_wal && gate.allows_compact_wal() { Layout::Compact } else { Layout::Full };
+    let layout = if durable.has_compact_wal { Layout::Compact } else { Layout::Full };
     // A crash may have interrupted the switch to this MANIFEST, whose marker must be durable before a compact segment is.
     if layout == Layout::Compact && found.has_several_manifests() {
         env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))?;

@@ -327,7 +327,7 @@ impl Statistics {
             let total = format!("{name}_total");
             text.head(&total, help, "counter");
             text.series(&total, &[], time.as_secs_f64());
-            // Also export a gauge, for compatibility with release 0.1.0.
+            // Alerts depend on this name too.
             text.gauge(name, help, time.as_secs_f64());
         }
 

@@ -7,12 +7,11 @@
 //! **Invariants:**
 //! - The marker is durable before any data that uses its feature is written. **Tripped by** `gate_mark_not_written`.
 //! - With [`Options::compatible_with`](crate::Options::compatible_with), the database remains readable by that release,
-//!   so newer features are rejected. If that release predates markers, it would refuse even a marker for its own
-//!   features, so the engine removes the marker and writes none.
+//!   so newer features are rejected.
 //!
 //! **The marker for compact WAL frames** differs from the others, because it describes only this directory's WAL. It is
-//! not copied to checkpoints or backups, which have full frames, and a downgrade removes it. A MANIFEST has room for
-//! one marker, so this one wraps the other: see [`Mark::wrap_for_compact_wal`].
+//! not copied to checkpoints or backups, which have full frames. A MANIFEST has room for one marker, so this one wraps
+//! the other: see [`Mark::wrap_for_compact_wal`].
 
 use crate::base::logging;
 use crate::base::needs::Needs;
@@ -107,8 +106,8 @@ impl Mark {
 /// An event that the simulator uses to check how older releases should behave.
 #[derive(Clone, Copy, Debug)]
 pub enum GateEvent {
-    /// The engine opened a database that has a format marker.
-    FoundMark,
+    /// The engine is opening a database whose format marker names this release.
+    FoundMark(Release),
     /// The engine has written, or is about to write, data that requires this release.
     Needs(Release),
 }
@@ -134,15 +133,8 @@ impl Gate {
             Gate { compatible_with, used: Arc::default(), marked: Needs::default(), marks_compact_wal: false.into() };
         if let Some(marker) = marker {
             let need = marker.need(dir)?;
-            if gate.admit(dir, need)? {
-                gate.note_marked(need);
-            } else {
-                logging::info!(
-                    dir = %dir.display(),
-                    release = %need.release,
-                    "removing the format marker to allow a downgrade"
-                );
-            }
+            gate.admit(dir, need)?;
+            gate.note_marked(need);
         }
         Ok(gate)
     }
@@ -164,7 +156,7 @@ impl Gate {
             )));
         }
         self.used.note(need);
-        Ok(writes_markers(self.compatible_with) && !self.marked.include(need.release))
+        Ok(!self.marked.include(need.release))
     }
 
     /// Records that the MANIFEST now has a format marker for `need`.
@@ -174,8 +166,7 @@ impl Gate {
 
     /// Returns the requirement whose format marker has yet to be written, if any.
     pub(in crate::lsm) fn unmarked(&self) -> Option<Need<'_>> {
-        let need = self.used.highest()?;
-        (writes_markers(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
+        self.used.highest().filter(|need| !self.marked.include(need.release))
     }
 
     /// Returns whether the current MANIFEST locks out releases before `release`.
@@ -188,17 +179,12 @@ impl Gate {
         self.marked.highest().map(Mark::of)
     }
 
-    /// Returns true if `compatible_with` allows compact WAL frames.
-    pub(in crate::lsm) fn allows_compact_wal(&self) -> bool {
-        self.compatible_with.is_none_or(|limit| limit >= COMPACT_WAL_RELEASE)
-    }
-
     /// Returns true if new MANIFESTs get the marker for compact WAL frames.
     pub(in crate::lsm) fn marks_compact_wal(&self) -> bool {
         self.marks_compact_wal.load(Ordering::Relaxed)
     }
 
-    /// Adds the marker for compact WAL frames to new MANIFESTs, or stops doing so.
+    /// Sets whether new MANIFESTs get the marker for compact WAL frames.
     pub(in crate::lsm) fn set_marks_compact_wal(&self, is_marked: bool) {
         self.marks_compact_wal.store(is_marked, Ordering::Relaxed);
     }
@@ -211,11 +197,6 @@ impl Gate {
     pub(in crate::lsm) fn used(&self) -> &Arc<Needs> {
         &self.used
     }
-}
-
-/// Returns true if format markers are written under this `compatible_with` setting.
-pub fn writes_markers(compatible_with: Option<Release>) -> bool {
-    compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKERS)
 }
 
 /// Ignores an out-of-space error when marking data that already exists, because the database must open so that keys can

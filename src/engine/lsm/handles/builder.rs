@@ -76,7 +76,8 @@ impl Builder {
         self
     }
 
-    /// Writes only formats that `release` can read, so that you can still downgrade to it.
+    /// Writes only formats that `release` can read, so that you can still downgrade to it. Opening fails if it is older
+    /// than [`Release::PREVIOUS`].
     pub fn compatible_with(mut self, release: Release) -> Builder {
         self.compatible_with = Some(release);
         self
@@ -99,10 +100,17 @@ impl Builder {
 
     /// Speeds up scans within one key prefix in the keyspace or map with this name, where `""` is the default keyspace.
     ///
-    /// See [`PrefixFilter`] for an example. This does not create the keyspace. No prefix filters are written while the
-    /// database is [`compatible_with`](Self::compatible_with) a release before 0.3.0.
+    /// See [`PrefixFilter`] for an example. This does not create the keyspace.
     pub fn prefix_filter(mut self, keyspace: &str, filter: PrefixFilter) -> Builder {
         self.declarations.set_prefix_filter(keyspace, filter);
+        self
+    }
+
+    /// Puts a disk limit in force before the first compaction, which could otherwise merge all the small tables that
+    /// were written under that limit into one.
+    #[doc(hidden)]
+    pub fn disk_limit(mut self, limit: Option<crate::lsm::DiskLimit>) -> Builder {
+        self.declarations.disk_limit = limit;
         self
     }
 
@@ -119,7 +127,7 @@ impl Builder {
     /// # Errors
     /// Same as [`open`](Self::open).
     pub fn open_in<E: Env>(self, env: E) -> Result<Engine<E>> {
-        Engine::open_dir(env, &self.path, self.effective_options(), self.declarations, false)
+        Engine::open_dir(env, &self.path, self.effective_options(), self.declarations)
     }
 
     /// Opens the database for reading, even while another process writes to it. This creates and changes nothing.

@@ -88,43 +88,15 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// Same as [`Engine::open`].
     pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
-        Self::open_dir(env, path.as_ref(), options, Declarations::default(), false)
-    }
-
-    /// Opens an engine without upgrading its format automatically, because an earlier release may still use the data:
-    /// another cluster node, or the application that the `aidb` CLI is maintaining it for.
-    #[doc(hidden)]
-    pub fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
-        Self::open_dir(env, path, options, Declarations::default(), true)
-    }
-
-    /// Opens an engine with `limit` already in force. Setting it afterward is too late, because the first compaction
-    /// may by then be merging all the small tables that were written under the limit into one.
-    #[doc(hidden)]
-    pub fn open_with_disk_limit(
-        env: E,
-        path: &Path,
-        options: Options,
-        limit: Option<crate::lsm::DiskLimit>,
-    ) -> Result<Engine<E>> {
-        let mut declarations = Declarations::default();
-        declarations.disk_limit = limit;
-        Self::open_dir(env, path, options, declarations, false)
+        Self::open_dir(env, path.as_ref(), options, Declarations::default())
     }
 
     #[inline(never)]
-    pub(super) fn open_dir(
-        env: E,
-        path: &Path,
-        options: Options,
-        declarations: Declarations,
-        has_older_peers: bool,
-    ) -> Result<Engine<E>> {
+    pub(super) fn open_dir(env: E, path: &Path, options: Options, declarations: Declarations) -> Result<Engine<E>> {
         declarations.validate(&options)?;
         let mut core = recovery::open(env, path, options)?;
-        core.prefix_filters = declarations.prefix_filters(&core.options);
+        core.prefix_filters = declarations.prefix_filters();
         let core = Arc::new(core);
-        core.memory.set_has_older_peers(has_older_peers);
         core.fit_cache();
 
         // From here on, dropping the handle stops any threads that have been started.
@@ -150,7 +122,6 @@ impl<E: Env> Engine<E> {
             // Flush whatever an earlier run left in the WAL, so that the WAL is no longer needed.
             core.flush_and_wait(None)?;
         }
-        core.downgrade_wal()?;
         Ok(engine)
     }
 

@@ -17,15 +17,6 @@ impl<E: Env> Engine<E> {
         self.core().require(need)
     }
 
-    /// Sets whether the cluster may contain nodes on an older release, which disables automatic format upgrades.
-    #[doc(hidden)]
-    pub fn set_has_older_peers(&self, has_older_peers: bool) {
-        let core = self.core();
-        if core.memory.set_has_older_peers(has_older_peers) {
-            core.wake_for_memory();
-        }
-    }
-
     /// Returns the minimum release that the data is known to require.
     #[doc(hidden)]
     pub fn needed_release(&self) -> Option<Release> {

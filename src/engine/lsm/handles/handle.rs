@@ -49,7 +49,7 @@ impl<E: Env> EngineHandle<E> {
         let mut polls_left = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { PARENT_POLLS };
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
-            match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone(), false) {
+            match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone()) {
                 Ok(engine) => {
                     let _ = self.child.set(engine);
                 }

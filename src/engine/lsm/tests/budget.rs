@@ -55,27 +55,19 @@ fn partitioned_indexes_set_format_marker() {
     assert_eq!(db.needed_release(), Some(Release::V0_2_0));
     db.close().unwrap();
 
-    let downgrade = Options { compatible_with: Some(Release::V0_1_1), ..options(None) };
-    let error = DB::open(dir.path(), downgrade).unwrap_err();
-    assert!(error.to_string().contains("partitioned-indexes"), "{error}");
     // Partitioned tables can also be read without a budget.
     check(&DB::open(dir.path(), options(None)).unwrap());
 }
 
 #[test]
-fn compatible_with_defers_index_partitioning() {
+fn a_budget_partitions_the_indexes_of_existing_tables() {
     let dir = TempDir::new().unwrap();
     let budget = options(Some(MEMORY_BYTES_MIN));
-    let db = DB::open(dir.path(), Options { compatible_with: Some(Release::V0_1_1), ..budget.clone() }).unwrap();
-    let empty = db.statistics();
+    let db = DB::open(dir.path(), Options { memory_bytes: None, ..budget.clone() }).unwrap();
     fill(&db);
     let unpartitioned = db.statistics();
     assert_eq!(db.needed_release(), None);
     assert!(unpartitioned.pinned_bytes > MEMORY_BYTES_MIN as u64 / 4, "{unpartitioned}");
-    assert!(
-        unpartitioned.cache_capacity_bytes < empty.cache_capacity_bytes / 2,
-        "the cache should shrink: {unpartitioned}"
-    );
     db.close().unwrap();
 
     let db = DB::open(dir.path(), budget).unwrap();

@@ -1,4 +1,4 @@
-//! Tests the switch to compact WAL frames: the bytes that it saves, its format marker, and the downgrade.
+//! Tests the switch to compact WAL frames: the bytes that it saves, and its format marker.
 
 use super::{key, tiny};
 use crate::base::release::{Need, Release};
@@ -12,20 +12,19 @@ use crate::{KeyRing, Result};
 use std::path::Path;
 
 const VALUE: [u8; 100] = [7; 100];
-const DOWNGRADE: Option<Release> = Some(Release::V0_4_0);
 
-fn options(compatible_with: Option<Release>) -> Options {
+fn options() -> Options {
     let durability = Durability::Os;
-    Options { durability, compatible_with, memtable_bytes: 4 << 20, wal_segment_bytes: 256 << 10, ..tiny() }
+    Options { durability, memtable_bytes: 4 << 20, wal_segment_bytes: 256 << 10, ..tiny() }
 }
 
-fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> Result<Engine<TestEnv>> {
-    Engine::open_in(env.clone(), Path::new(dir), options(compatible_with))
+fn open(env: &TestEnv, dir: &str) -> Result<Engine<TestEnv>> {
+    Engine::open_in(env.clone(), Path::new(dir), options())
 }
 
 /// Writes until the WAL thread has switched to compact frames, and then the keys that [`assert_has_keys`] expects.
 fn compact_engine(env: &TestEnv) -> Engine<TestEnv> {
-    let engine = open(env, "db", None).unwrap();
+    let engine = open(env, "db").unwrap();
     while !engine.core().log.has_compact_segments() {
         engine.put("filler", VALUE).unwrap();
         std::thread::yield_now();
@@ -75,18 +74,18 @@ fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
     assert_eq!(with_each_padding, [19, 26, 25, 24, 23, 22, 21, 20]);
     engine.close().unwrap();
 
-    let synced = Options { durability: Durability::Sync, ..options(None) };
+    let synced = Options { durability: Durability::Sync, ..options() };
     let engine = Engine::open_in(env.clone(), Path::new("db"), synced).unwrap();
     assert_eq!(overhead_bytes(&engine, 100), 20);
     engine.close().unwrap();
 
-    assert_eq!(overhead_bytes(&open(&env, "db", DOWNGRADE).unwrap(), 100), 60);
+    assert_eq!(overhead_bytes(&open(&env, "new").unwrap(), 100), 60);
 }
 
 #[test]
 fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
     let env = TestEnv::below();
-    let options = Options { wal_segment_bytes: 4 << 20, ..options(None) };
+    let options = Options { wal_segment_bytes: 4 << 20, ..options() };
     let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
     // Once this much is unsynced, the next write preallocates the whole segment.
     for key in ["first", "second"] {
@@ -107,9 +106,9 @@ fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
 }
 
 #[test]
-fn compatible_and_encrypted_databases_keep_full_frames() {
+fn encrypted_databases_keep_full_frames() {
     let encryption = Some(KeyRing::new(1, [(1, [7; 32])]).unwrap());
-    for options in [options(DOWNGRADE), Options { encryption, ..options(None) }] {
+    for options in [Options { keeps_wal_layout: true, ..options() }, Options { encryption, ..options() }] {
         let env = TestEnv::below();
         let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
         for number in 0..4000 {
@@ -120,19 +119,13 @@ fn compatible_and_encrypted_databases_keep_full_frames() {
 }
 
 #[test]
-fn downgrade_removes_compact_segments_and_only_their_marker() {
+fn the_marker_wraps_that_of_the_data() {
     let env = TestEnv::below();
     let engine = compact_engine(&env);
     assert_eq!((marked_feature(&env, "db").unwrap(), engine.needed_release()), ("compact-wal".to_owned(), None));
     engine.require(Need { release: Release::V0_3_0, feature: "json" }).unwrap();
     assert_eq!(marked_feature(&env, "db").unwrap(), "compact-wal (and 0.3.0 for json)");
-
-    let env = env.fork_durable();
-    let engine = open(&env, "db", DOWNGRADE).unwrap();
-    assert_has_keys(&engine);
-    let env = env.fork_durable();
-    assert_eq!((marked_feature(&env, "db").unwrap(), has_version_three(&env, "db")), ("json".to_owned(), false));
-    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
+    assert_eq!(open(&env.fork_durable(), "db").unwrap().needed_release(), Some(Release::V0_3_0));
 }
 
 #[test]
@@ -148,28 +141,13 @@ fn marker_covers_compact_segments_after_any_crash() {
     for operations in 0.. {
         let env = source.fork_durable();
         env.die_at(Some(env.operations() + operations));
-        let is_done = open(&env, "db", DOWNGRADE).is_ok();
+        let is_done = open(&env, "db").is_ok();
         assert_is_covered(&env);
-        assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
-        assert_eq!((marked_feature(&env, "db"), has_version_three(&env, "db")), (None, false));
+        assert_has_keys(&open(&env, "db").unwrap());
         if is_done {
             break;
         }
     }
-}
-
-#[test]
-fn downgrade_waits_for_space() {
-    let source = TestEnv::below();
-    let _running = compact_engine(&source);
-    let env = source.fork_durable();
-    env.set_room(Some(0));
-    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
-    assert!(!has_version_three(&env, "db") || marked_feature(&env, "db").is_some());
-
-    env.set_room(None);
-    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
-    assert_eq!((marked_feature(&env, "db"), has_version_three(&env, "db")), (None, false));
 }
 
 #[test]
@@ -181,10 +159,10 @@ fn copies_have_full_frames_and_no_marker() {
     restore_in(&env, "backups", None, "restored", None).unwrap();
     for dir in ["copy", "restored"] {
         assert_eq!((marked_feature(&env, dir), has_version_three(&env, dir)), (None, false), "{dir}");
-        assert_has_keys(&open(&env, dir, None).unwrap());
+        assert_has_keys(&open(&env, dir).unwrap());
     }
 
-    let view = Engine::open_read_only_in(env.clone(), "db", options(DOWNGRADE)).unwrap();
+    let view = Engine::open_read_only_in(env.clone(), "db", options()).unwrap();
     assert_eq!(view.get(key(19)).unwrap().as_deref(), Some(&VALUE[..]));
 }
 
@@ -205,6 +183,6 @@ fn repair_reads_compact_frames_and_keeps_them_covered() {
         env.put(table.as_deref().unwrap_or(Path::new("db/CURRENT")), b"damaged".to_vec());
         repair_in(&env, "db", RepairOptions::default()).unwrap();
         assert!(!has_version_three(&env, "db/wal") || marked_feature(&env, "db").is_some());
-        assert_has_keys(&open(&env, "db", None).unwrap());
+        assert_has_keys(&open(&env, "db").unwrap());
     }
 }

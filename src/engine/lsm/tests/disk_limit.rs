@@ -1,7 +1,7 @@
 //! Tests the accounting behind a [`DiskLimit`].
 
 use super::key;
-use crate::env::{Disk, StdDisk, StdEnv};
+use crate::env::{Disk, StdDisk};
 use crate::lsm::{Compression, DB, DiskLimit, Durability, Options};
 use std::path::Path;
 
@@ -66,7 +66,7 @@ fn a_compaction_that_is_due_at_open_respects_the_limit() {
 
     let limit = DiskLimit::new(DiskLimit::BYTES_MIN).unwrap();
     let options = Options { l0_compaction_files: 2, ..options };
-    let db = DB::open_with_disk_limit(StdEnv, dir.path(), options, Some(limit)).unwrap();
+    let db = DB::builder(dir.path()).options(options).disk_limit(Some(limit)).open().unwrap();
     let has_compacted = (0..60_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(1));
         db.statistics().levels[0].files == 0

@@ -79,16 +79,22 @@ fn downgrade_is_possible_until_a_newer_feature_is_used() {
     let env = TestEnv::below();
     open(&env, "db", None).unwrap().require(OLD_FEATURE).unwrap();
 
-    let engine = open(&env, "db", Some(Release::V0_1_1)).unwrap();
+    let engine = open(&env, "db", Some(Release::PREVIOUS)).unwrap();
     engine.require(OLD_FEATURE).unwrap();
     assert!(engine.require(NEW_FEATURE).unwrap_err().to_string().contains("compatible-with"));
     engine.close().unwrap();
-    assert_eq!(marked_release(&env, "db"), None);
-    assert!(env.get(Path::new("db/COLD")).is_err());
+    assert_eq!(marked_release(&env, "db").unwrap(), "0.1.1");
 
     open(&env, "db", None).unwrap().require(NEW_FEATURE).unwrap();
-    let error = open(&env, "db", Some(Release::V0_1_1)).map(drop).unwrap_err();
+    let error = open(&env, "db", Some(Release::PREVIOUS)).map(drop).unwrap_err();
     assert!(error.to_string().contains("for the feature latest"), "{error}");
+}
+
+#[test]
+fn an_older_release_is_refused_before_anything_is_created() {
+    let env = TestEnv::below();
+    let error = open(&env, "db", Some(Release::V0_4_0)).map(drop).unwrap_err();
+    assert!(error.to_string().contains("remove that setting") && env.files().is_empty(), "{error}");
 }
 
 #[test]

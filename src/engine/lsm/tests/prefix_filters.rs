@@ -1,7 +1,7 @@
 //! Tests of prefix filters in a whole database. Keys are `user/order`, and only even users exist.
 
 use super::*;
-use crate::{Builder, ErrorKind, KeyspaceOptions, PrefixFilter, Release, RepairOptions, TransactionOptions};
+use crate::{Builder, ErrorKind, KeyspaceOptions, PrefixFilter, RepairOptions, TransactionOptions};
 
 const BY_USER: PrefixFilter = PrefixFilter::delimited(b'/');
 
@@ -104,9 +104,9 @@ fn a_transaction_conflicts_with_an_insert_under_a_filtered_prefix() {
 }
 
 #[test]
-fn compatible_with_defers_the_filter_until_a_later_compaction() {
+fn existing_tables_get_the_filter_in_a_later_compaction() {
     let dir = TempDir::new().unwrap();
-    let db = builder(&dir).prefix_filter("", BY_USER).compatible_with(Release::V0_2_0).open().unwrap();
+    let db = builder(&dir).open().unwrap();
     add_table(&db, 1);
     db.force_compaction().unwrap();
     assert!(reads_for_absent_user(&db) > 0);

@@ -60,7 +60,7 @@ type LockedMaps<'a, E> = Vec<Option<LockedMap<'a, E>>>;
 /// Opens the declared maps, after upgrading them together if necessary.
 pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapRequest<'_>]) -> Result<Vec<OpenedMap<E>>> {
     for declaration in declarations {
-        declaration.validate(db)?;
+        declaration.validate()?;
     }
     let _allowed = db.leave_closure();
 

@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::lsm::{Engine, Keyspace};
 use crate::typed::catalog::{MapTypes, NewRecords, check_formats};
 use crate::typed::index::{IndexPlan, check_no_filter};
-use crate::typed::open::{LockedMap, MapRequest, OpenedMap, check_compatibility};
+use crate::typed::open::{LockedMap, MapRequest, OpenedMap};
 use crate::typed::record::{self, MapPhase, MapRecord};
 use std::ops::Bound;
 
@@ -324,7 +324,6 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     /// A marker has the last version of its name, so that only a later one can take the name over.
     fn marker(&self, edge: Edge<'a>, record: MapRecord) -> Result<(&'a str, MapRecord)> {
         let name = edge.from().0;
-        check_compatibility(self.db, name, "a move to another name")?;
         let starts = self.graph.edges.iter().map(|edge| edge.from()).filter(|start| start.0 == name);
         let version = starts.map(|start| start.1).fold(record.version, u32::max);
         let phase = MapPhase::MovedTo(self.graph.declarations[edge.owner].types.name.clone());

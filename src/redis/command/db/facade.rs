@@ -4,10 +4,10 @@
 //! without adding any logic.
 
 use super::batch::observed::{self, Observer, Occasion};
-use super::replication::cluster_stream::ClusterStream;
-use super::replication::followed::{Followed, last_order};
-use super::replication::logged::Logged;
-use super::replication::stream_records;
+use super::propagation::cluster_stream::ClusterStream;
+use super::propagation::followed::{Followed, last_order};
+use super::propagation::logged::Logged;
+use super::propagation::stream_records;
 use super::upkeep::check;
 use super::upkeep::maintain::ExpiryRound;
 use super::{
@@ -20,7 +20,7 @@ use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::Spec;
 use crate::persistence::append_only::CommandLog;
-use crate::replication::{History, ReplicationId, Stream, StreamPosition, Turn};
+use crate::psync::{History, ReplicationId, Stream, StreamPosition, Turn};
 use aidb_engine::base::Result;
 use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::memory_pool::MemoryPool;

@@ -10,6 +10,8 @@
 //! - A cluster starts using a feature only once every node is known to support it. **Tripped by**
 //!   `gate_ignores_old_nodes`.
 //!
+//! Every release that can join a cluster has all real features, so the simulator tests the gate with a made-up one.
+//!
 //! Except for the name index, a feature stays recorded after its data is deleted. A copy made through an RDB file
 //! records only the features that its keys need.
 
@@ -22,12 +24,15 @@ use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
 use aidb_engine::base::release::{Need, Release};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::lsm::gate::{unless_full, writes_markers};
+use aidb_engine::lsm::gate::unless_full;
 use aidb_engine::planted;
 use std::sync::atomic::Ordering;
 
+/// The limit with which the simulator makes up a format of the current release.
+pub const FUTURE_FORMAT: &str = "cmd.future_format";
+
 /// A storage format feature.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::command) struct Feature {
     /// The stored name, which must never change.
     name: &'static str,
@@ -35,27 +40,22 @@ pub(in crate::command) struct Feature {
     release: Release,
 }
 
-/// Why a feature cannot be written.
-enum Incompatibility {
-    CompatibleWith(Release),
-    OldNode,
-    UnknownNodes,
-}
-
 impl Feature {
     /// Pending stream entries without a consumer, which `XNACK` creates.
-    pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 6);
+    pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", Release::V0_1_0);
     /// Strings stored in 32 KiB chunks.
-    pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
+    pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", Release::V0_1_1);
     /// Small collections stored with a count or as a base plus patches, and short strings stored in a wide chunk.
-    pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
+    pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", Release::V0_2_0);
     /// Large JSON documents split into indexed leaves.
-    pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
+    pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", Release::V0_2_0);
     /// Strings with patches, and a wide chunk for short edited strings and JSON documents.
-    pub(in crate::command) const PATCHED_STRINGS: Feature = Feature::new("patched-strings", 9);
+    pub(in crate::command) const PATCHED_STRINGS: Feature = Feature::new("patched-strings", Release::V0_3_0);
     /// The [name index](super::names). A format marker is permanent, so this one only locks out the releases before
     /// 0.3.0, some of which ignore feature keys. Release 0.3.0 refuses the key, which is deleted along with the index.
-    pub(super) const NAME_INDEX: Feature = Feature::new("name-index", 9);
+    pub(super) const NAME_INDEX: Feature = Feature::new("name-index", Release::V0_3_0);
+    /// A format that the previous release lacks. JSON documents and Bloom filters need it if [`FUTURE_FORMAT`] is set.
+    const FUTURE: Feature = Feature::new("simulated-future", Release::CURRENT);
     /// All features except those that introduce a [data type](super::Upkeep::feature).
     const KNOWN: &[Feature] = &[
         Feature::XNACK,
@@ -64,77 +64,54 @@ impl Feature {
         Feature::JSON_LEAVES,
         Feature::PATCHED_STRINGS,
         Feature::NAME_INDEX,
+        Feature::FUTURE,
     ];
 
-    /// Defines a format that nodes can read from version `protocol` onward.
-    pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {
-        Feature { name, release: Release::of_protocol(protocol) }
+    /// Defines a format that `release` has introduced.
+    pub(in crate::command) const fn new(name: &'static str, release: Release) -> Feature {
+        Feature { name, release }
     }
 
-    /// Returns whether a command may choose this format over an older one.
-    pub(in crate::command) fn is_usable(self, ctx: &Ctx<'_>) -> bool {
+    /// Fails if `compatible-with` or a cluster node's version rules out this feature.
+    fn admit(self, ctx: &Ctx<'_>) -> Outcome {
+        let Feature { name, release } = self;
+        if release <= Release::PREVIOUS {
+            return Ok(());
+        }
+
         let readers = ctx.shared.readers();
-        if self.incompatibility(ctx, &readers).is_some() {
-            return false;
-        }
-        if self.is_covered_by(&readers) {
-            return true;
+        if let Some(limit) = readers.compatible_with.filter(|limit| *limit < release) {
+            return Err(Failure::Message(refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit])));
         }
 
-        // This format is optional, so do not be the first to use it if that could stop an older node from joining, or
-        // let an older binary misread a directory that has no format marker.
-        let lacks_format_marker = ctx.store.in_memory().is_none() && !writes_markers(readers.compatible_with);
-        readers.peers != Peers::Future && !lacks_format_marker
+        planted!(ctx.store, "gate_ignores_old_nodes" => return Ok(()));
+        let refusal = match readers.peers {
+            // The existing data already excludes older nodes.
+            _ if readers.needed >= Some(release) => return Ok(()),
+            Peers::Unknown => refusals::FEATURE_UNKNOWN_AT_NODES,
+            Peers::Speak(protocol) if protocol < release.protocol() => refusals::FEATURE_LACKING_AT_NODE,
+            Peers::None | Peers::Speak(_) => return Ok(()),
+        };
+        Err(Failure::Message(refusal.fill(&[&name])))
     }
 
-    /// Returns whether the stored data already requires this feature's release or a later one.
-    fn is_covered_by(self, readers: &Readers) -> bool {
-        readers.needed.is_some_and(|needed| needed >= self.release)
-    }
-
-    fn incompatibility(self, ctx: &Ctx<'_>, readers: &Readers) -> Option<Incompatibility> {
-        if let Some(limit) = readers.compatible_with
-            && limit < self.release
-        {
-            return Some(Incompatibility::CompatibleWith(limit));
-        }
-
-        planted!(ctx.store, "gate_ignores_old_nodes" => return None);
-        // The existing data already excludes older nodes.
-        if self.is_covered_by(readers) {
-            return None;
-        }
-
-        match readers.peers {
-            Peers::None | Peers::Future => None,
-            Peers::Unknown => Some(Incompatibility::UnknownNodes),
-            Peers::Speak(protocol) if protocol < self.release.protocol() => Some(Incompatibility::OldNode),
-            Peers::Speak(_) => None,
-        }
-    }
-
-    /// Writes this feature's format marker and adds its name to the command's writes. In-memory data needs neither,
-    /// because no other binary opens it.
+    /// Writes this feature's format marker and adds its name to the command's writes. Data that no other binary opens
+    /// needs neither.
     ///
     /// # Errors
     /// Fails if `compatible-with` or a cluster node's version disallows the feature, or on an I/O error.
     pub(in crate::command) fn require(self, ctx: &mut Ctx<'_>) -> Outcome {
-        let Feature { name, release } = self;
-        if let Some(incompatibility) = self.incompatibility(ctx, &ctx.shared.readers()) {
-            return Err(Failure::Message(match incompatibility {
-                Incompatibility::CompatibleWith(limit) => refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit]),
-                Incompatibility::OldNode => refusals::FEATURE_LACKING_AT_NODE.fill(&[&name]),
-                Incompatibility::UnknownNodes => refusals::FEATURE_UNKNOWN_AT_NODES.fill(&[&name]),
-            }));
+        if !Feature::KNOWN.contains(&self) && ctx.store.limit(FUTURE_FORMAT, 0) != 0 {
+            Feature::FUTURE.require(ctx)?;
         }
-
-        if ctx.store.in_memory().is_some() {
+        self.admit(ctx)?;
+        if ctx.store.in_memory().is_some() || !ctx.keeps_writes() {
             return Ok(());
         }
 
         ctx.store.require(self.need())?;
-        if ctx.element(&feature_key(name))?.is_none() {
-            ctx.put_element(&feature_key(name), Vec::new());
+        if ctx.element(&self.key())?.is_none() {
+            ctx.put_element(&self.key(), Vec::new());
         }
         Ok(())
     }
@@ -149,14 +126,10 @@ impl Feature {
     }
 }
 
-/// Rejects a command variant introduced in `release` if `compatible-with` names an earlier release, because the command
-/// is logged and replicated verbatim.
-pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
-    match ctx.shared.readers().compatible_with {
-        Some(limit) if limit < release && !ctx.source().is_replayed() => {
-            Err(Failure::Message(refusals::FORM_RULED_OUT.fill(&[&form, &release, &limit])))
-        }
-        _ => Ok(()),
+impl Ctx<'_> {
+    /// Returns false in a snapshot reader, whose changes never reach the store.
+    pub(in crate::command) fn keeps_writes(&self) -> bool {
+        self.shared.keeps_writes()
     }
 }
 

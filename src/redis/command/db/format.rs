@@ -173,15 +173,13 @@ pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(FEATURE_PREFIX)
 }
 
-/// The first byte of the name index's keys. It follows the last [`Zone`], which cannot gain a variant.
-const NAME_ZONE: u8 = 5;
 /// The half-open store key range of the name index.
-pub(in crate::command) const NAME_KEYS: (&[u8], &[u8]) = (&[NAME_ZONE], &[NAME_ZONE + 1]);
+pub(in crate::command) const NAME_KEYS: (&[u8], &[u8]) = (&[Zone::Name as u8], &[Zone::Name as u8 + 1]);
 
 /// Appends the store key of a name index entry.
 #[inline]
 pub(super) fn put_name_key(out: &mut Vec<u8>, epoch: u32, name: &[u8]) {
-    out.push(NAME_ZONE);
+    out.push(Zone::Name as u8);
     out.extend_from_slice(&epoch.to_be_bytes());
     out.extend_from_slice(name);
 }
@@ -189,7 +187,7 @@ pub(super) fn put_name_key(out: &mut Vec<u8>, epoch: u32, name: &[u8]) {
 /// Parses a name index entry into its epoch and user key.
 #[inline]
 pub(super) fn parse_name_key(raw: &[u8]) -> Option<(u32, &[u8])> {
-    let (epoch, name) = raw.strip_prefix(&[NAME_ZONE])?.split_first_chunk()?;
+    let (epoch, name) = raw.strip_prefix(&[Zone::Name as u8])?.split_first_chunk()?;
     Some((u32::from_be_bytes(*epoch), name))
 }
 

@@ -37,7 +37,7 @@
 //! |---|---|
 //! | `locks` | key locks, watches and blocked clients |
 //! | `batch` | running commands, and committing their changes |
-//! | `replication` | logs, streams and snapshots, at both ends |
+//! | `propagation` | logs, streams and snapshots, at both ends |
 //! | `upkeep`, `names` | expiry, eviction, counts, caches and checks; the index of key names |
 //!
 //! **Components** own their state, and `facade` delegates to them. This file has the operations that span several.
@@ -65,16 +65,16 @@ pub(super) mod features;
 pub mod format;
 mod locks;
 pub mod names;
-pub mod replication;
+pub mod propagation;
 mod upkeep;
 
-pub(crate) use self::replication::follow::AwaitMemory;
-pub(in crate::command) use self::replication::follow::selected_database;
-pub use self::replication::follow::{Diverged, FindCommand, Follower};
-pub(in crate::command) use self::replication::functions::{library_name, put_functions};
-pub use self::replication::loading::Loading;
-pub use self::replication::propagator::ReplicaCopy;
-pub use self::replication::snapshot::{DatabaseSnapshot, VisitKeyOf};
+pub(crate) use self::propagation::follow::AwaitMemory;
+pub(in crate::command) use self::propagation::follow::selected_database;
+pub use self::propagation::follow::{Diverged, FindCommand, Follower};
+pub(in crate::command) use self::propagation::functions::{library_name, put_functions};
+pub use self::propagation::loading::Loading;
+pub use self::propagation::propagator::ReplicaCopy;
+pub use self::propagation::snapshot::{DatabaseSnapshot, VisitKeyOf};
 pub use super::model::failure::EmptyReply;
 pub(super) use super::model::failure::damaged;
 pub use batch::changes::{Called, Change, Class, Message, Notice};
@@ -94,6 +94,7 @@ pub use batch::rights::Rights;
 pub(in crate::command) use batch::sort_order::RowOrder;
 pub(in crate::command) use batch::sorter::{SortRow, SortedRows, Sorter};
 pub(in crate::command) use batch::steps::StepBudget;
+pub use features::FUTURE_FORMAT;
 
 pub use batch::{Batch, Executed};
 pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
@@ -122,9 +123,9 @@ use self::locks::releases::Releases;
 use self::locks::unsynced::UnsyncedKeys;
 use self::locks::watchers::KeyWatchers;
 use self::names::{NameIndex, NameIndexState};
-pub use self::replication::cluster_stream::stored_offset;
-use self::replication::following::Following;
-use self::replication::propagator::Propagator;
+pub use self::propagation::cluster_stream::stored_offset;
+use self::propagation::following::Following;
+use self::propagation::propagator::Propagator;
 use self::upkeep::UpkeepOf;
 use self::upkeep::collection_cache::{CollectionCache, CompanionShare};
 use self::upkeep::counts::{Counts, StoredCounts, read_counts};
@@ -139,7 +140,7 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::tags::CACHES_RESULT;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
-use crate::replication::position;
+use crate::psync::position;
 use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::memory_pool::MemoryPool;
 use aidb_engine::base::release::Release;
@@ -376,13 +377,13 @@ impl Plan {
         self.rights = None;
     }
 
-    /// Adds the locks that the last batch lacked ([`Executed::Unlocked`]), or all locks if that happens repeatedly.
+    /// Adds the locks that the last batch lacked ([`Executed::Stopped`]), or all locks if that happens repeatedly.
     pub fn widen(&mut self) {
         self.locks.widen(&mut self.work.locks.lacked);
     }
 
     /// Removes all requests, and lets subsequent ones take shared locks on keys that they only read. A read can then
-    /// also return [`Executed::Unlocked`], for example when it finds an expired key.
+    /// also return [`Executed::Stopped`], for example when it finds an expired key.
     #[inline]
     pub fn clear_for_shared_reads(&mut self) {
         self.clear();
@@ -790,7 +791,7 @@ impl StoredState {
 }
 
 /// Lists orphaned epochs, which have data but no database because the process exited during a flush or load. Excludes
-/// the epoch reserved for [replication](crate::replication::position) records.
+/// the epoch reserved for [replication](crate::psync::position) records.
 pub(super) fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut orphaned = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {

@@ -11,9 +11,6 @@ pub const STORE_REPAIRS: Template = Template("TRYAGAIN storage: {}");
 /// The compatibility setting forbids a feature. Takes the feature, its release and the setting's value.
 pub const FEATURE_RULED_OUT: Template =
     Template("ERR the feature {} needs release {}, and compatible-with is {}: restart without that setting");
-/// Like [`FEATURE_RULED_OUT`], but for a command variant that would be logged or replicated.
-pub const FORM_RULED_OUT: Template =
-    Template("ERR {} needs release {}, and compatible-with is {}: restart without that setting");
 /// At least one node does not support a feature. Takes the feature name.
 pub const FEATURE_LACKING_AT_NODE: Template = Template(
     "ERR a node of this cluster runs a release without the feature {}, or has compatible-with set: upgrade all nodes first",

@@ -53,8 +53,6 @@ pub struct RequestMemory {
     reservation: Mutex<Reservation>,
     buffers: AtomicUsize,
     work: AtomicUsize,
-    /// Set only by the released methods whose results cannot tell a lack of memory from a lack of locks.
-    shortage: AtomicUsize,
     has_priority: AtomicBool,
     /// The part of `work` that the running script has allocated.
     heap_bytes: AtomicUsize,
@@ -73,7 +71,6 @@ impl RequestMemory {
             reservation: Mutex::new(pool.reservation()),
             buffers: 0.into(),
             work: 0.into(),
-            shortage: 0.into(),
             has_priority: false.into(),
             heap_bytes: 0.into(),
             measured_limit: 0.into(),
@@ -247,18 +244,6 @@ impl RequestMemory {
     /// Sets whether this client may reserve beyond the pool's shared limit.
     pub fn set_priority(&self, has_priority: bool) {
         self.has_priority.store(has_priority, Relaxed);
-    }
-
-    /// Returns the working set that the running request was denied, or 0.
-    #[inline]
-    pub fn shortage(&self) -> usize {
-        self.shortage.load(Relaxed)
-    }
-
-    /// Records that the running request cannot continue without a working set of `bytes`; 0 clears the shortage.
-    #[inline]
-    pub fn set_shortage(&self, bytes: usize) {
-        self.shortage.store(bytes, Relaxed);
     }
 }
 

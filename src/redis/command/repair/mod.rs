@@ -22,7 +22,7 @@ use super::model::number::counted;
 use super::store::{EngineStore, Store};
 use super::types::upkeep_of;
 use crate::persistence::append_only::locate::{exists, list};
-use crate::replication::ReplicationId;
+use crate::psync::ReplicationId;
 use aidb_engine::base::key::SeqNum;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
 use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
@@ -125,7 +125,7 @@ pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, not
     }
 
     if belongs_to_server(env, dir, &options)? {
-        let store = EngineStore::new(Engine::open_among_peers(env.clone(), dir, options)?);
+        let store = EngineStore::new(Engine::open_in(env.clone(), dir, options)?);
         // This includes directories that an earlier release has repaired.
         if !losses.is_empty() || list(env.disk(), &dir.join(LOST_DIR))?.is_some() {
             features::stored_needs(&store, upkeep_of)?;

@@ -52,7 +52,7 @@ impl Session {
     fn begin<'s>(&'s mut self, client: &'s Client) -> Option<Batch<'s, StdEnv>> {
         let held = client.databases.try_hold(&mut self.plan)?;
         let mut batch = client.databases.begin_with(held, &mut self.plan, client.context);
-        (execute(&mut batch, &self.args) != Executed::Unlocked).then_some(batch)
+        (execute(&mut batch, &self.args) != Executed::Stopped(Stopped::Locks)).then_some(batch)
     }
 }
 
@@ -111,10 +111,10 @@ fn a_script_that_lists_keys_runs_alone() {
 fn a_script_cannot_add_a_key_used_since_it_read_the_clock() {
     let client = with_bug("");
     let mut script = session("CALL GET_k");
-    for outcome in [Executed::Unlocked, Executed::Done] {
+    for outcome in [Executed::Stopped(Stopped::Locks), Executed::Done] {
         let mut batch = client.databases.begin(&mut script.plan, client.context);
         batch.read_clock(true, &|| START_MS * 1000);
-        assert_eq!(try_run(&client, "SET k v"), outcome == Executed::Unlocked);
+        assert_eq!(try_run(&client, "SET k v"), outcome == Executed::Stopped(Stopped::Locks));
         assert_eq!(execute(&mut batch, &script.args), outcome);
         drop(batch);
         script.plan.widen();

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::model::eviction::{By, Frequency, MaxMemory, Policy};
 use crate::command::testing::Counted;
 use crate::command::transfer::dump;
-use crate::replication::ReplicationId;
+use crate::psync::ReplicationId;
 
 #[test]
 fn emptying_a_large_collection_tolerates_duplicate_arguments() {
@@ -62,7 +62,14 @@ fn a_snapshot_preserves_key_access_metadata() {
         client.run(&["SET", "k", "v"]);
         client.batch(&vec![words("GET k"); 10]);
         client.context.now_ms += 30_000;
-        dump::save(&StdEnv, &client.databases.freeze(client.context.now_ms).unwrap(), &path, &mut |_| Ok(())).unwrap();
+        dump::save(
+            &StdEnv,
+            &[client.databases.freeze(client.context.now_ms).unwrap()],
+            &path,
+            Default::default(),
+            &mut |_| Ok(()),
+        )
+        .unwrap();
         dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).unwrap();
         assert_eq!(client.run(&["OBJECT", subcommand, "k"]), expected);
     }

@@ -9,7 +9,7 @@ fn events_for(client: &mut Client, request: &str) -> String {
         return String::new();
     }
     let (batch, executed) = client.begin(request);
-    assert_ne!(executed, Executed::Unlocked, "{request}");
+    assert_ne!(executed, Executed::Stopped(Stopped::Locks), "{request}");
     batch.commit().expect("the in-memory store does not fail");
     let mut text = String::new();
     let mut modified = BTreeSet::new();

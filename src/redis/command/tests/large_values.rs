@@ -1,7 +1,6 @@
 //! Tests command memory use and cost in the presence of large values and many tombstones.
 
 use super::*;
-use aidb_engine::base::release::Release;
 
 const FIELDS: usize = 300;
 
@@ -189,17 +188,16 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 
 #[test]
 fn undo_data_counts_toward_the_memory_limit() {
-    // Without patches, each small write changes its chunk.
-    let options = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
-    let client = &mut Client::new(Arc::new(EngineStore::new(aidb_engine::DB::open_in_memory(options).unwrap())));
+    let engine = aidb_engine::DB::open_in_memory(Options::default()).unwrap();
+    let client = &mut Client::new(Arc::new(EngineStore::new(engine)));
     client.databases.set_changed_bytes_max(100_000);
     // The second command overwrites 50 uncommitted chunks, so their old values must be kept for undo.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
-    let change = (0..50).fold("BITFIELD k".to_owned(), |line, chunk| line + &format!(" SET u8 #{} 1", chunk << 12));
+    let change = format!("SETRANGE k 0 {}", "y".repeat(50 << 12));
     let replies = client.batch(&[split(&fill), split(&change)]);
     assert!(replies[1].starts_with(b"-OOM"), "{}", replies[1].escape_ascii());
     assert_eq!(ask(client, "GETRANGE k 0 0"), "$1\r\nx\r\n");
-    assert!(ask(client, &change).starts_with("*50"));
+    assert!(ask(client, &change).starts_with(":204800"));
 }
 
 /// Stores 4 MB of strings in tables, behind an empty block cache of `cache_bytes`.

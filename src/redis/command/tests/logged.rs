@@ -6,6 +6,7 @@ use crate::command::db::Eviction;
 use crate::command::model::eviction::{MaxMemory, Policy};
 use crate::command::transfer::append_only::BASE_MS;
 use crate::command::transfer::dump;
+use crate::persistence::append_only::load::TailPolicy;
 use crate::persistence::append_only::{CommandLog, Files, LogPaths, load_aof};
 
 fn paths(dir: &tempfile::TempDir) -> LogPaths {
@@ -23,7 +24,9 @@ pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
     client.context.now_ms = now_ms;
     let files = Files::find(&StdEnv, &paths).expect("a manifest");
     let mut replayer = Replayer::new(StdEnv, &client.databases, now_ms);
-    let loaded = files.load(&StdEnv, &paths, false, &mut replayer).expect("the log is intact");
+    let loaded = files
+        .load(&StdEnv, &paths, TailPolicy { allow_torn: false, corrupt_bytes_limit: None }, &mut replayer)
+        .expect("the log is intact");
     let log = CommandLog::open(StdEnv, paths, files, &loaded).expect("a free directory");
     client.databases.change_log(|current| *current = Some(Arc::new(log)));
     client
@@ -215,7 +218,7 @@ fn a_reload_logs_expirations() {
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
     let snapshot = client.databases.freeze(client.context.now_ms).expect("the test store does not fail");
-    dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("the disk is writable");
+    dump::save(&StdEnv, &[snapshot], &path, Default::default(), &mut |_| Ok(())).expect("the disk is writable");
     dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("the file is intact");
     client.run_all("APPEND k 2;HSETNX h a 2;HSETNX gone b 2");
     let now_ms = client.context.now_ms;

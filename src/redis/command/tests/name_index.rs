@@ -5,7 +5,7 @@ use crate::command::db::names::NameIndexState;
 use crate::command::db::recount;
 use crate::command::model::format::{Header, Kind};
 use crate::command::testing::{Cost, TestStore, split};
-use crate::replication::ReplicationId;
+use crate::psync::ReplicationId;
 use aidb_engine::base::hash::scatter;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::db::{Follower, Request, WaiterReceipt};
 use crate::command::find_command;
 use crate::command::request_memory::RequestMemory;
-use crate::replication::ReplicationId;
+use crate::psync::ReplicationId;
 
 pub(super) fn stepwise() -> (Client, Arc<TestStore>) {
     let store = TestStore::as_on_disk("");
@@ -327,6 +327,14 @@ fn run_charged(client: &Client, memory: &Arc<RequestMemory>, request: &str) -> E
     executed
 }
 
+/// Returns the working set that `request` asks for in vain.
+fn denied_bytes(client: &Client, memory: &Arc<RequestMemory>, request: &str) -> usize {
+    match run_charged(client, memory, request) {
+        Executed::Stopped(Stopped::Memory { needed }) => needed,
+        other => panic!("{request} ended with {other:?}"),
+    }
+}
+
 #[test]
 fn a_sort_on_a_full_disk_waits_for_memory_instead_of_spilling() {
     let (mut client, store) = stepwise();
@@ -336,9 +344,9 @@ fn a_sort_on_a_full_disk_waits_for_memory_instead_of_spilling() {
     client.databases.memory_pool().set_limits(5000, 100_000);
     let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
 
-    assert_eq!(run_charged(&client, &memory, "ZUNION 2 z z"), Executed::Unlocked);
+    let needed = denied_bytes(&client, &memory, "ZUNION 2 z z");
     memory.set_priority(true);
-    assert!(memory.try_reserve(2 * memory.shortage()));
+    assert!(memory.try_reserve(2 * needed));
     assert_eq!(run_charged(&client, &memory, "ZUNION 2 z z"), Executed::Done);
 }
 
@@ -349,7 +357,7 @@ fn json_replies_are_reserved_before_they_are_built() {
     client.databases.memory_pool().set_limits(200_000, 200_000);
     for request in ["JSON.RESP j", "JSON.GET j $[0]", "JSON.GET j INDENT _"] {
         let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
-        assert_eq!(run_charged(&client, &memory, request), Executed::Unlocked, "{request}");
+        assert!(denied_bytes(&client, &memory, request) > 0);
     }
 }
 
@@ -433,8 +441,8 @@ fn the_memory_store_stops_building_a_reply_that_does_not_fit() {
         client.databases.memory_pool().set_limits(200_000, 200_000);
         for request in reads.split(';') {
             let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
-            assert_eq!(run_charged(&client, &memory, request), Executed::Unlocked, "{request}");
-            assert!(memory.shortage() < 300_000, "{request} built {} bytes", memory.shortage());
+            let needed = denied_bytes(&client, &memory, request);
+            assert!(needed < 300_000, "{request} built {needed} bytes");
         }
     }
 }

@@ -29,22 +29,13 @@ pub struct LoadedLog {
 /// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no
 /// log.
 ///
+/// `policy` decides what may be discarded, and `check` may reject the rest before any file changes.
+///
 /// Also restores the log's replication position. Clients must not write until the replication stream has resumed.
 ///
 /// # Errors
 /// Same as [`Files::load`] and [`CommandLog::open`].
 pub fn load<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
-    paths: &LogPaths,
-    allow_truncated: bool,
-) -> Result<Option<LoadedLog>> {
-    let policy = TailPolicy { allow_torn: allow_truncated, corrupt_bytes_limit: None };
-    load_with(env, databases, paths, policy, &|_| Ok(()))
-}
-
-/// Like [`load`], but `policy` decides what may be discarded, and `check` may reject the rest before any file changes.
-pub fn load_with<E: Env>(
     env: &E,
     databases: &Databases<E>,
     paths: &LogPaths,
@@ -57,7 +48,7 @@ pub fn load_with<E: Env>(
     }
 
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
-    let loaded = files.load_with(env, paths, policy, &mut replayer)?;
+    let loaded = files.load(env, paths, policy, &mut replayer)?;
     check(files.end(&loaded))?;
     let annotated = replayer.into_position();
     let needs_rewrite = annotated.is_replaced();

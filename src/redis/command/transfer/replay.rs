@@ -15,7 +15,7 @@ use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
 use crate::command::{COMMANDS, CommandFn};
 use crate::persistence::append_only::Replay;
-use crate::replication::AnnotatedPosition;
+use crate::psync::AnnotatedPosition;
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::{Result, logging};
 use aidb_engine::env::Env;
@@ -172,7 +172,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
                 self.failed += 1;
                 return classify_failure(command.name, self.replies.bytes(), self.is_strict);
             }
-            if executed != Executed::Unlocked {
+            if !matches!(executed, Executed::Stopped(_)) {
                 return batch.commit().map(drop).map_err(|failure| failure.error().to_string());
             }
             drop(batch);

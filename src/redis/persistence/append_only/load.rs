@@ -213,14 +213,9 @@ impl Files {
     ///
     /// # Errors
     /// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
-    /// rejects, or a torn tail unless `allow_torn` is set. I/O errors are propagated. Anything already passed to
+    /// rejects, or a tail that `policy` does not discard. I/O errors are propagated. Anything already passed to
     /// `replay` is not rolled back.
-    pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, allow_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
-        self.load_with(env, paths, TailPolicy { allow_torn, corrupt_bytes_limit: None }, replay)
-    }
-
-    /// Like [`load`](Self::load), but `policy` decides what may be discarded.
-    pub fn load_with<E: Env>(
+    pub fn load<E: Env>(
         &self,
         env: &E,
         paths: &LogPaths,

@@ -6,6 +6,7 @@ mod sources;
 mod tails;
 
 use super::*;
+use crate::persistence::append_only::load::TailPolicy;
 use aidb_engine::base::{Error, ErrorKind, Result};
 use aidb_engine::env::StdEnv;
 use aidb_engine::log::test_env::TestEnv;
@@ -87,7 +88,7 @@ fn load(dir: &Path, allow_torn: bool) -> Result<(StringStore, Files, Loaded)> {
     let paths = paths(dir);
     let mut data = StringStore::default();
     let files = Files::find(&StdEnv, &paths)?;
-    let loaded = files.load(&StdEnv, &paths, allow_torn, &mut data)?;
+    let loaded = files.load(&StdEnv, &paths, TailPolicy { allow_torn, corrupt_bytes_limit: None }, &mut data)?;
     Ok((data, files, loaded))
 }
 

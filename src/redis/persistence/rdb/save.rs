@@ -1,7 +1,7 @@
 //! [`Saver`] writes a snapshot to disk or streams it to a sink. A file is renamed into place only once it is complete
 //! and durable.
 
-use super::format::{self, VERSION};
+use super::format::{self};
 use super::module::Field;
 use super::write::{Body, put_about, put_header, put_key_metadata, temporary};
 use crate::persistence::value::{KeyUse, Shape};
@@ -61,25 +61,12 @@ struct TargetFile<E: Env> {
 }
 
 impl<E: Env> Saver<E> {
-    /// Creates a snapshot for `path`, whose directory must exist.
+    /// Creates a snapshot for `path`, whose directory must exist, and asks `guard` before each write. The RDB `version`
+    /// must be `format::VERSION_CHECKED` if other data will follow the snapshot.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn create(env: &E, path: &Path) -> Result<Saver<E>> {
-        Saver::create_as(env, path, VERSION)
-    }
-
-    /// Like [`create`](Self::create), but writes the given RDB version. Use
-    /// `format::VERSION_CHECKED` if other data will follow the snapshot.
-    ///
-    /// # Errors
-    /// Any I/O error.
-    pub fn create_as(env: &E, path: &Path, version: u16) -> Result<Saver<E>> {
-        Saver::create_guarded(env, path, version, ExportGuard::default())
-    }
-
-    /// Like [`create_as`](Self::create_as), but asks `guard` before each write.
-    pub(crate) fn create_guarded(env: &E, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver<E>> {
+    pub fn create(env: &E, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver<E>> {
         let path = env.disk().absolute(path);
         let temporary = temporary(&path, env.rand_u64());
         let file =
@@ -117,7 +104,7 @@ impl<E: Env> Saver<E> {
     /// Starts a key, using the encoding that the snapshot's version and options require.
     pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, usage: KeyUse, shape: Shape) -> Body {
         put_key_metadata(&mut self.out, expiry, usage);
-        Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
+        Body::of_key(&mut self.out, self.version, key, None, shape, self.options.compresses)
     }
 
     /// Appends a module field. [`Field::Begin`] also starts the key.

@@ -15,13 +15,13 @@ pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 
 /// Saves `databases`, numbered from 0, to an RDB file that any Redis server can load.
 pub fn save_strings<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> Result<()> {
-    let mut saver = Saver::create(env, path)?;
+    let mut saver = Saver::create(env, path, super::format::VERSION, Default::default())?;
     for (db, data) in databases.iter().enumerate() {
         let expires = data.values().filter(|(_, expiry)| expiry.is_some()).count();
         put_database(&mut saver.out, db as u64, data.len() as u64, expires as u64);
         for (key, (value, expiry)) in data {
             let shape = Shape { kind: Kind::String, len: value.len() as u64, first_expiry: None };
-            let mut body = Body::of_key(&mut saver.out, key.as_bytes(), *expiry, shape);
+            let mut body = Body::of_key(&mut saver.out, super::format::VERSION, key.as_bytes(), *expiry, shape, true);
             body.piece(&mut saver.out, Piece::Text(value));
             let is_complete = body.end(&mut saver.out);
             debug_assert!(is_complete, "a string is one piece");

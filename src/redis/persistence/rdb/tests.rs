@@ -234,7 +234,7 @@ fn corruption_is_always_detected() {
 /// Writes a value as `DUMP` does, and reads it back.
 fn round_trip(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
     let mut payload = Vec::new();
-    let mut body = Body::of_payload(&mut payload, shape);
+    let mut body = Body::of_payload(&mut payload, shape, true);
     for piece in pieces {
         body.piece(&mut payload, *piece);
     }
@@ -332,7 +332,7 @@ fn writes_field_expiry_in_valkey_encoding() {
     let mut bytes = Vec::new();
     write::put_header(&mut bytes, format::VALKEY_VERSION);
     let shape = Shape { kind: Kind::Hash, len: 2, first_expiry: Some(9) };
-    let mut body = Body::of_key_in(&mut bytes, format::VALKEY_VERSION, b"h", None, shape, true);
+    let mut body = Body::of_key(&mut bytes, format::VALKEY_VERSION, b"h", None, shape, true);
     body.piece(&mut bytes, Piece::Field { name: b"a", value: b"b", expiry: None });
     body.piece(&mut bytes, Piece::Field { name: b"c", value: b"d", expiry: Some(9) });
     assert!(body.end(&mut bytes));

@@ -99,18 +99,8 @@ pub(super) fn put_key_metadata(out: &mut Vec<u8>, expiry: Option<u64>, usage: Ke
 }
 
 impl Body {
-    /// Starts a key in a snapshot, compressing long strings.
-    pub fn of_key(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape) -> Body {
-        Body::of_key_as(out, key, expiry, shape, true)
-    }
-
-    /// Like [`of_key`](Self::of_key), but only compresses if `compresses` is set.
-    pub fn of_key_as(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape, compresses: bool) -> Body {
-        Body::of_key_in(out, format::VERSION_TIMED, key, expiry, shape, compresses)
-    }
-
-    /// Like [`of_key_as`](Self::of_key_as), but uses the encodings for RDB `version`.
-    pub(super) fn of_key_in(
+    /// Starts a key in a snapshot of RDB `version`. Long strings are compressed if `compresses` is set.
+    pub(super) fn of_key(
         out: &mut Vec<u8>,
         version: u16,
         key: &[u8],
@@ -125,13 +115,8 @@ impl Body {
         Body::begin(out, shape, compresses, is_valkey)
     }
 
-    /// Starts a `DUMP` payload.
-    pub fn of_payload(out: &mut Vec<u8>, shape: Shape) -> Body {
-        Body::of_payload_as(out, shape, true)
-    }
-
-    /// Like [`of_payload`](Self::of_payload), but only compresses if `compresses` is set.
-    pub fn of_payload_as(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
+    /// Starts a `DUMP` payload. Long strings are compressed if `compresses` is set.
+    pub fn of_payload(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
         out.push(encoding_for(&shape, false));
         Body::begin(out, shape, compresses, false)
     }

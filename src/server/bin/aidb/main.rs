@@ -89,9 +89,6 @@ enum Command {
         dir: PathBuf,
         /// The map.
         map: String,
-        /// Leaves out the header fields that this earlier release cannot import: the count and the Postcard shape.
-        #[arg(long, value_name = "RELEASE")]
-        compatible_with: Option<aidb_engine::Release>,
         #[command(flatten)]
         keys: KeyFile,
     },
@@ -204,7 +201,7 @@ fn main() -> ExitCode {
         Command::Compact(options) => operate::compact(&options),
         Command::Dump(options) => dump::run(&options),
         Command::Export(options) => rdb::export(&options),
-        Command::ExportMap { dir, map, compatible_with, keys } => maps::export(&dir, &map, compatible_with, &keys),
+        Command::ExportMap { dir, map, keys } => maps::export(&dir, &map, &keys),
         Command::Get(options) => inspect::get(&options),
         Command::Import(options) => rdb::import(&options),
         Command::ImportMap(options) => maps::import(&options),

@@ -22,7 +22,7 @@ pub(crate) fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     // Otherwise the engine would create and lock an empty directory.
     crate::directory::expect_database(dir, keys)?;
     permissions::restrict_for(dir, keys);
-    DB::open_among_peers(StdEnv, dir, options).map_err(|error| error.to_string())
+    DB::open(dir, options).map_err(|error| error.to_string())
 }
 
 pub(crate) const COMPACT_HELP: &str = "Examples:

@@ -16,9 +16,11 @@ use aidb_redis::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut,
 use aidb_redis::command::repair::check_repair_finished;
 use aidb_redis::command::slot::SLOTS;
 use aidb_redis::command::{Context, Databases, EngineStore, Replayer, dump};
+use aidb_redis::persistence::append_only::load::TailPolicy;
 use aidb_redis::persistence::append_only::locate::{locate_log, objection_to_other_logs};
 use aidb_redis::persistence::append_only::{Files, LogPaths, Replay};
-use aidb_redis::replication::position::{HISTORY_KEY, POSITION_KEY};
+use aidb_redis::persistence::rdb::SaveOptions;
+use aidb_redis::psync::position::{HISTORY_KEY, POSITION_KEY};
 use aidb_redis::repository::INCOMPLETE;
 use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Storage};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -82,13 +84,7 @@ impl Data {
 
         check_repair_finished(&StdEnv, &self.data_dir).map_err(|error| error.to_string())?;
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
-        // An import may need partitioned indexes to stay within its memory budget.
-        let opened = if create {
-            DB::open(&self.data_dir, options)
-        } else {
-            DB::open_among_peers(StdEnv, &self.data_dir, options)
-        };
-        let engine = opened.map_err(|error| error.to_string())?;
+        let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
         // Unlike `Databases::open`, this writes no format marker, so an export does not prevent a downgrade.
         let databases = Databases::open_part(store.clone(), self.databases as usize, Arc::default(), 0..SLOTS);
@@ -242,7 +238,12 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = while_incomplete(&data.data_dir, || {
-        let loaded = files.load(&StdEnv, paths, options.allow_incomplete, &mut replayer);
+        let loaded = files.load(
+            &StdEnv,
+            paths,
+            TailPolicy { allow_torn: options.allow_incomplete, corrupt_bytes_limit: None },
+            &mut replayer,
+        );
         match &loaded {
             Ok(_) => {
                 forget_replication_stream(store.engine())?;
@@ -430,7 +431,8 @@ fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> 
         bar.set_position(keys);
         Ok(())
     };
-    let saved = dump::save_parts(&StdEnv, &snapshots, file, progress).map_err(|error| error.to_string())?;
+    let saved =
+        dump::save(&StdEnv, &snapshots, file, SaveOptions::default(), progress).map_err(|error| error.to_string())?;
     bar.finish_and_clear();
     Ok(saved)
 }

@@ -115,6 +115,7 @@ pub(crate) fn restore(
 
     let storage = if manifest.is_of_memory() { Storage::Rdb } else { Storage::Engine };
     let mut plan = RestorePlan {
+        compatible_with,
         dir: &StdDisk.absolute(dir),
         dump: manifest.is_of_memory().then(|| settings.get("dbfilename").map_or(DUMP_FILE, String::as_str)),
         files: vec![
@@ -129,8 +130,7 @@ pub(crate) fn restore(
         plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, keys.ring()?.as_ref(), history)));
     }
 
-    let expired = with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress))
-        .map_err(error_text)?;
+    let expired = with_progress("restored", |progress| backup.restore(&plan, progress)).map_err(error_text)?;
     print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), creation_time(manifest)))?;
     if expired > 0 {
         print_stderr(format_args!("aidb: {} expired since the backup", counted(expired, "key")));

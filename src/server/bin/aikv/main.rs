@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use aidb_engine::env::StdEnv;
 use aikv as server;
-use aikv::flags::{Invocation, parse_with_variables, without_secrets};
+use aikv::flags::{Invocation, parse, without_secrets};
 
 fn main() -> ExitCode {
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         );
     }
 
-    let outcome = match parse_with_variables(&StdEnv, &arguments, &variables) {
+    let outcome = match parse(&StdEnv, &arguments, &variables) {
         Ok(Invocation::Print(text)) => {
             let _ = write!(std::io::stdout(), "{text}");
             return ExitCode::SUCCESS;

@@ -2,14 +2,13 @@
 //! `CONFIG REWRITE` writes the settings back.
 //!
 //! First, `plain` converts the bytes to lines of UTF-8. The first line that is neither empty nor a comment then decides
-//! the format: `[section]` or `key = value` is TOML. If there is no such line, `empty` decides.
+//! the format: `[section]` or `key = value` is TOML. Without such a line, a file named `*.toml` is.
 //!
 //! **Invariant:** a rewritten file parses back to the current settings, or else the old file is left unchanged. A crash
 //! leaves either the old file or the new one. Users defined in included files are the exception: they are never
 //! rewritten, and a rewrite reports any that have changed. **Checked by**
 //! `a_rewrite_leaves_a_file_that_the_next_start_reads` and `a_rewrite_leaves_included_users_to_their_file`.
 
-pub(crate) mod empty;
 pub(crate) mod plain;
 mod redis;
 pub(crate) mod source;
@@ -45,9 +44,12 @@ pub(crate) struct Origin {
 }
 
 impl Format {
-    fn of(bytes: &[u8]) -> Format {
+    fn of(path: &Path, bytes: &[u8]) -> Format {
         let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let first = lines.find(|line| !line.is_empty() && !line.starts_with(b"#")).unwrap_or_default();
+        let Some(first) = lines.find(|line| !line.is_empty() && !line.starts_with(b"#")) else {
+            let is_toml = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
+            return if is_toml { Format::Toml } else { Format::Redis };
+        };
         let after_name = first.iter().position(|byte| b" \t=\"'".contains(byte)).map_or(&b""[..], |at| &first[at..]);
         let is_toml = first.starts_with(b"[") || after_name.trim_ascii_start().starts_with(b"=");
         if is_toml { Format::Toml } else { Format::Redis }
@@ -100,7 +102,7 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
     let bytes = if is_stream { source::read_stream(name) } else { read_file(env.disk(), path) };
     let bytes = bytes.map_err(|error| failure!("--config: cannot read {name}: {error}"))?;
     let bytes = plain::lines(&bytes).map_err(|why| failure!("{name}: {why}"))?;
-    let format = Format::of(&bytes);
+    let format = Format::of(path, &bytes);
     let mut config = format.settings(env, commands, &bytes, name)?;
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
     let was_empty = lines.all(|line| line.is_empty() || line.starts_with(b"#"));

@@ -1,15 +1,12 @@
 //! Converts a settings file to lines of UTF-8.
 //!
-//! Byte order marks, UTF-16, and CR LF or lone CR line endings are all accepted. Characters that only some programs
-//! treat as a line break are rejected with their line number, as is NUL, which some treat as the end of the text. A
-//! value may contain such a line break where `CONFIG REWRITE` and `ACL SAVE` would write one: inside quotes or on a
-//! user line, but not before a `#`.
+//! Byte order marks, UTF-16, and CR LF or lone CR line endings are all accepted. NUL is rejected, because some programs
+//! treat it as the end of the text. So is a line that has both a comment and a character at which only some editors
+//! break it.
 //!
 //! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment
 //! has no effect. **Checked by** `ambiguous_line_endings_are_reported` and
 //! `a_password_counts_however_its_file_was_saved`.
-
-use std::borrow::Cow;
 
 use crate::error::{ServerError, failure};
 
@@ -18,13 +15,7 @@ pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const INVALID_UTF16: &str = "invalid UTF-16 text: save it as UTF-8";
 
 /// Characters that end a line only in some programs.
-const AMBIGUOUS_LINE_ENDS: [(char, &str); 5] = [
-    ('\u{b}', "a vertical tab"),
-    ('\u{c}', "a form feed"),
-    ('\u{85}', "a next-line character (U+0085)"),
-    ('\u{2028}', "a line separator (U+2028)"),
-    ('\u{2029}', "a paragraph separator (U+2029)"),
-];
+const AMBIGUOUS_LINE_ENDS: [char; 5] = ['\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
 
 /// Characters that are invisible or resemble a space or quote, but are not parsed as one.
 const LOOKALIKES: [(char, &str); 16] = [
@@ -50,32 +41,25 @@ const LOOKALIKES: [(char, &str); 16] = [
 ///
 /// # Errors
 /// Fails on an unsupported encoding, or on an ambiguous line ending, which is reported with its line number.
-pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
-    let text = match bytes {
+pub(crate) fn lines(bytes: &[u8]) -> Result<Vec<u8>, ServerError> {
+    let mut text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err("this is UTF-32 text: save it as UTF-8".into());
         }
-        [0xff, 0xfe, units @ ..] => Cow::Owned(String::from_utf16le(units).or(Err(INVALID_UTF16))?.into_bytes()),
-        [0xfe, 0xff, units @ ..] => Cow::Owned(String::from_utf16be(units).or(Err(INVALID_UTF16))?.into_bytes()),
-        _ => Cow::Borrowed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)),
+        [0xff, 0xfe, units @ ..] => String::from_utf16le(units).or(Err(INVALID_UTF16))?.into_bytes(),
+        [0xfe, 0xff, units @ ..] => String::from_utf16be(units).or(Err(INVALID_UTF16))?.into_bytes(),
+        _ => bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).to_vec(),
     };
-    let text = with_line_feeds(text);
+    for at in 0..text.len() {
+        if text[at] == b'\r' && text.get(at + 1) != Some(&b'\n') {
+            text[at] = b'\n';
+        }
+    }
+
     if let Some((index, found)) = first_ambiguous_line_end(&text) {
         return Err(failure!("line {}: found {found}; save the file as plain text in UTF-8", index + 1));
     }
     Ok(text)
-}
-
-/// Replaces each lone CR with LF.
-fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
-    let is_lone = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
-    if (0..text.len()).any(|at| is_lone(&text, at)) {
-        let text = text.to_mut();
-        for at in (0..text.len()).filter(|at| is_lone(text, *at)).collect::<Vec<_>>() {
-            text[at] = b'\n';
-        }
-    }
-    text
 }
 
 /// Returns the index of the first line that [`lines`] would reject, along with the offending character's name.
@@ -83,44 +67,16 @@ pub(crate) fn first_ambiguous_line_end(text: &[u8]) -> Option<(usize, &'static s
     text.split(|byte| *byte == b'\n').enumerate().find_map(|(index, line)| Some((index, ambiguous_line_end(line)?)))
 }
 
-/// Describes the first character that other programs would treat as ending the line or the file. Line breaks inside a
-/// value are allowed.
 fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
     }
 
-    // ACL user lines cannot contain comments. In TOML, `user` is an ordinary key.
-    let is_user = line.strip_prefix(b"user ").is_some_and(|rest| !rest.trim_ascii_start().starts_with(b"="));
-    let mut quote = None;
-    let mut is_escaped = false;
-    let mut is_comment = false;
-
-    // The last ambiguous line ending inside a value. Cleared by the next visible character.
-    let mut recent = None;
-    let line = String::from_utf8_lossy(line.trim_ascii_end());
-    for (at, character) in line.char_indices() {
-        let is_last = at + character.len_utf8() == line.len();
-        if let Some((_, name)) = AMBIGUOUS_LINE_ENDS.iter().find(|(end, _)| *end == character && !is_last) {
-            if !is_user && quote.is_none() {
-                return Some(name);
-            }
-            recent = Some(*name);
-        }
-
-        match (quote, character) {
-            (_, '#') if recent.is_some() => return recent,
-            (None, '#') => is_comment = true,
-            (None, '"' | '\'') if !is_comment => quote = Some(character),
-            (Some(open), _) if open == character && !is_escaped => quote = None,
-            _ => {}
-        }
-        is_escaped = quote == Some('"') && character == '\\' && !is_escaped;
-        if character.is_ascii_graphic() {
-            recent = None;
-        }
-    }
-    None
+    let line = String::from_utf8_lossy(line);
+    // In ACL rules, `#` introduces the SHA-256 hash of a password.
+    let is_hash = |rest: &str| rest.get(..64).is_some_and(|digits| hex::decode(digits).is_ok());
+    let has_comment = line.split('#').skip(1).any(|rest| !is_hash(rest));
+    (has_comment && line.trim_end().contains(AMBIGUOUS_LINE_ENDS)).then_some("a line separator next to a comment")
 }
 
 /// Returns an error message if an unquoted character merely resembles a space or quote. Such characters are common in
@@ -170,13 +126,13 @@ mod tests {
     fn ambiguous_line_endings_are_reported() {
         for (saved, expected) in [
             (&b"a\n# b\0requirepass x"[..], "line 2: found a NUL byte"),
-            (b"# b\x0brequirepass x", "a vertical tab"),
+            (b"# b\x0brequirepass x", "a line separator"),
             ("# b\u{2028}requirepass x".as_bytes(), "a line separator"),
             ("# it's\u{2028}requirepass x".as_bytes(), "a line separator"),
-            ("dir = 'C:\\' # b\u{2029}requirepass = 'x'".as_bytes(), "a paragraph separator"),
+            ("dir = 'C:\\' # b\u{2029}requirepass = 'x'".as_bytes(), "a line separator"),
             ("user = 'on' # b\u{2028}default = 'off'".as_bytes(), "a line separator"),
             ("user a on ~b\u{2028}\u{a0} # +@all".as_bytes(), "a line separator"),
-            ("a = \"on ~b\u{85}# +@all\"".as_bytes(), "a next-line character"),
+            ("a = \"on ~b\u{85}# +@all\"".as_bytes(), "a line separator"),
             (b"p\0o\0r\0t\0", "line 1: found a NUL byte"),
             (b"\xff\xfep\0o", "invalid UTF-16"),
             (b"\xff\xfe\0\0p\0\0\0", "UTF-32"),
@@ -188,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_value_may_hold_a_line_separator() {
-        for saved in ["user a\u{85}b on #12ab ~c\u{2028} +get", "a = \"#12ab ~\\\"\u{2029}b\" # c", "dir '\u{2028}'"] {
+        let user = format!("user a\u{85}b on #{} ~c\u{2028} +get", "12ab".repeat(16));
+        for saved in [&*user, "dir '\u{2028}'"] {
             assert_eq!(lines(saved.as_bytes()).unwrap(), saved.as_bytes());
         }
     }

@@ -22,15 +22,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, Tak
 use super::forward::{has_departed, is_cut_off, must_drain, register};
 use crate::Server;
 use crate::clients::{Client, call};
-use crate::cluster::Cluster;
-use crate::cluster::view::LeaseState;
+use crate::clustering::Cluster;
+use crate::clustering::view::LeaseState;
 use crate::host::HostEnv;
 use crate::net::listener::TOO_MANY;
 use crate::resume::attachments::Attachment;
 use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
 use crate::resume::journal::Journal;
 use crate::session::{Takeover, serve_resumable};
-use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_consensus::raft::LeaderTerm;
 use aidb_engine::env::{Env, NodeId};

@@ -24,13 +24,13 @@ use super::pipe::{ByteQueue, Pipe, WINDOW_BYTES};
 use crate::Server;
 use crate::auth::users::UsersSnapshot;
 use crate::clients::{Client, Registration, call};
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
 use crate::resume::KEPT_INPUT_BYTES_MAX;
 use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
 use crate::resume::subscribers::{KnownLeader, LeaderGuard};
 use crate::session::LastPipeline;
-use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::frame::HELLO_TIME;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_engine::base::memory_pool::Reservation;
@@ -313,7 +313,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         };
 
         match found {
-            Ok((leader, true)) if Instant::now() <= until => return Some(leader),
+            Ok(leader) if Instant::now() <= until => return Some(leader),
             _ if self.point.is_start() => self.socket.unsent.tail().extend_from_slice(NO_LEADER),
             _ => {
                 tracing::debug!(client = %self.client.id, "client closed: no leader can resume its connection");

@@ -10,11 +10,10 @@
 //! This keeps ordering, transactions, subscriptions, tracking and blocked commands in one place. A new connection waits
 //! up to `cluster-wait` for a leader, then gets a retryable error and is closed.
 //!
-//! If all nodes support it, the connection is [resumable](crate::resume), and `entry` and `attach` take over
-//! from here. Otherwise its bytes are copied unframed. When the leader steps down, such a session sends its confirmed
-//! replies and closes, and the client reconnects as it would after a Redis failover.
+//! The connection is [resumable](crate::resume), so `entry` and `attach` take over from here.
 //!
-//! A node that has lost only its link to the leader relays its clients through a third node (a *detour*).
+//! A node that has lost only its link to the leader relays its clients through a third node (a *detour*), which
+//! copies their bytes unchanged.
 //!
 //! **Invariant:** a session belongs to one leader term, because continuing in a later term would miss messages and
 //! invalidations. **Tripped by** `cluster_passed_on_late`.
@@ -32,19 +31,18 @@ use super::entry::{self, NewConnection};
 use super::pacing::ClusterChange;
 use super::{Forwarding, shared_link};
 use crate::clients::{Client, Registration, Route, call};
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::setting;
 use crate::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
 use crate::resume::format::{ConnectionId, LinkRequest, SHARED_LINK};
 use crate::{Server, session};
-use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_consensus::raft::LeaderTerm;
-use aidb_consensus::runtime::Replayed;
 use aidb_engine::base::hash::hash64;
 use aidb_engine::env::{Env, NodeId};
-use aidb_engine::{Release, planted};
+use aidb_engine::planted;
 
 /// The buffer size for a client's first read.
 const FIRST_BYTES: usize = 4 << 10;
@@ -63,8 +61,6 @@ const USER_BYTES_MAX: usize = 180;
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a session has to send its final replies after the forwarding node leaves the cluster.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first protocol version with resumable connections.
-pub(super) const RESUMING_VERSION: u32 = Release::V0_3_0.protocol();
 pub(super) const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
 /// Serves a new client on the leader in a single-group cluster, and locally otherwise.
@@ -105,14 +101,10 @@ async fn serve_at_leader(
     };
 
     match found {
-        Ok((leader, true)) => {
+        Ok(leader) => {
             let connection = NewConnection { id, passed, first_bytes: first, leader };
             entry::serve(server, cluster, registration, io, connection).await;
         }
-        Ok((Leader::Here(lead), false)) => {
-            Box::pin(serve_for_term(server, lead, registration, Replayed::new(first, io), None)).await;
-        }
-        Ok((Leader::There(node, wire), false)) => forward(&server, registration, first, io, node, wire).await,
         Err(_) => {
             // Ignore the result: the client may be gone.
             let _ = io.write_all(NO_LEADER).await;
@@ -130,14 +122,6 @@ pub(super) fn connection_id(server: &Server, cluster: &Cluster, client_id: u64) 
 pub(super) fn leader_deadline(server: &Server, cluster: &Cluster) -> Instant {
     let timeout_min = if cluster.is_led(0) { CONNECT_TIMEOUT_MIN } else { Duration::ZERO };
     Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(timeout_min)
-}
-
-/// Returns whether all nodes support resumable connections and `compatible-with` allows them.
-fn are_connections_resumable(cluster: &Cluster) -> bool {
-    let links = &cluster.links;
-    let version = |node| links.last_version(node).or_else(|| Some(cluster.metadata()?.version));
-    links.own_version() >= RESUMING_VERSION
-        && links.members().others().all(|node| version(node) >= Some(RESUMING_VERSION))
 }
 
 /// Encodes a client's local address and certificate user for the leader. Returns `None` if a frame cannot carry the
@@ -172,31 +156,28 @@ pub(super) enum Leader {
     There(NodeId, Wire),
 }
 
-/// Retries until the leader accepts the client. Also returns whether the connection is resumable, in which case the
-/// client was announced as `resumable_peer`.
+/// Retries until the leader accepts the client. It is announced as `resumable_peer`.
 pub(super) async fn find_leader(
     server: &Arc<Server>,
     cluster: &Cluster,
     client: &PassedClient,
     resumable_peer: &str,
-) -> (Leader, bool) {
+) -> Leader {
     let Forwarding { links, pacing, .. } = &server.forwarding;
     let mut next_detour = Instant::now() + DETOUR_INTERVAL;
     let mut scout = None;
     let found = 'search: loop {
-        let is_resumable = are_connections_resumable(cluster);
         if let Some(lead) = cluster.lead(0) {
-            break (Leader::Here(lead), is_resumable);
+            break Leader::Here(lead);
         }
 
         let leader = cluster.leader_elsewhere();
         let pass_on = |node, may_detour| {
-            let peer = if is_resumable { resumable_peer } else { &client.peer };
-            let client = PassedClient { peer: peer.to_owned(), may_detour, ..client.clone() };
+            let client = PassedClient { peer: resumable_peer.to_owned(), may_detour, ..client.clone() };
             async move {
                 tokio::select! {
                     biased;
-                    wire = links.pass_on(server, cluster, node, &client) => wire,
+                    wire = links.pass_on(server, node, &client) => wire,
                     // Give up once the leader changes, because waiting for a partitioned node would use up much of
                     // `cluster-wait`.
                     () = wait_for(server, Some(ClusterChange::LeaderOtherThan(leader))) => None,
@@ -206,14 +187,14 @@ pub(super) async fn find_leader(
         if let Some(node) = leader
             && let Some(wire) = pass_on(node, false).await
         {
-            break (Leader::There(node, wire), is_resumable);
+            break Leader::There(node, wire);
         }
 
         if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
             next_detour = Instant::now() + DETOUR_INTERVAL;
             for node in cluster.others_for_clients() {
                 if let Some(wire) = pass_on(node, true).await {
-                    break 'search (Leader::There(node, wire), is_resumable);
+                    break 'search Leader::There(node, wire);
                 }
             }
         }
@@ -270,32 +251,6 @@ pub(super) async fn goes_silent(server: &Server, node: NodeId) {
     }
 }
 
-/// Runs a session until it closes or the leader term ends. `from` is the forwarding node, if any.
-async fn serve_for_term<IO>(
-    server: Arc<Server>,
-    lead: LeaderTerm,
-    registration: Registration,
-    io: IO,
-    from: Option<NodeId>,
-) where
-    IO: AsyncRead + AsyncWrite + Send + Unpin,
-{
-    let client = registration.client.clone();
-    let session = session::serve(server.clone(), registration, io);
-    tokio::pin!(session);
-    let supervise = async {
-        must_drain(&server, lead, from).await;
-        client.drain();
-        has_departed(&server, from).await;
-    };
-    tokio::select! {
-        biased;
-        () = &mut session => return,
-        () = supervise => client.kill(),
-    }
-    session.await;
-}
-
 /// Registers a session for a relayed connection. `is_passed_on` is true if it came from another node.
 pub(super) fn register(
     server: &Server,
@@ -328,39 +283,27 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
     let server = server.clone();
     if client.peer == SHARED_LINK {
-        if cluster.fails_over_like_0_3() {
-            return None;
-        }
         return shared_link::accept(server, from, LinkRequest::decode(&client.local)?);
     }
 
-    let lead = cluster.lead(0);
-    let leader = cluster.leader_elsewhere().filter(|leader| client.may_detour && *leader != from);
-    if lead.is_none() && leader.is_none() {
-        return None;
-    }
-    if let Some((lead, (peer, id, number))) = lead.zip(ConnectionId::from_peer(&client.peer)) {
-        let passed = PassedClient { peer: peer.to_owned(), ..client };
-        let arrival = Arrival { id, number, lead, passed, from: Some(from) };
-        if cluster.links.own_version() < RESUMING_VERSION || server.stopping.is_set() {
+    if let Some(lead) = cluster.lead(0) {
+        if server.stopping.is_set() {
             return None;
         }
+        let (peer, id, number) = ConnectionId::from_peer(&client.peer)?;
+        let passed = PassedClient { peer: peer.to_owned(), ..client };
+        let arrival = Arrival { id, number, lead, passed, from: Some(from) };
         return Some(Box::new(move |wire| Host::spawn("session", attach::serve(server, cluster, arrival, wire))));
     }
 
+    let leader = cluster.leader_elsewhere().filter(|leader| client.may_detour && *leader != from)?;
     Some(Box::new(move |mut wire| {
         let Some(registration) = register(&server, &client, true, None) else {
             Host::spawn("refuse", async move { _ = wire.write_all(crate::net::listener::TOO_MANY).await });
             return;
         };
-        match (lead, leader) {
-            (Some(lead), _) => Host::spawn("session", serve_for_term(server, lead, registration, wire, Some(from))),
-            (None, Some(leader)) => {
-                let client = PassedClient { may_detour: false, ..client };
-                Host::spawn("forward", relay_to_leader(server, cluster, registration, client, from, wire, leader));
-            }
-            (None, None) => {}
-        }
+        let client = PassedClient { may_detour: false, ..client };
+        Host::spawn("forward", relay_to_leader(server, registration, client, from, wire, leader));
     }))
 }
 
@@ -368,35 +311,28 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
 /// reconnects.
 async fn relay_to_leader(
     server: Arc<Server>,
-    cluster: Arc<Cluster>,
     registration: Registration,
     client: PassedClient,
     from: NodeId,
     io: Wire,
     leader: NodeId,
 ) {
-    if let Some(wire) = server.forwarding.links.pass_on(&server, &cluster, leader, &client).await {
+    if let Some(wire) = server.forwarding.links.pass_on(&server, leader, &client).await {
         tokio::select! {
             biased;
-            () = forward(&server, registration, Vec::new(), io, leader, wire) => {}
+            () = forward(&server, registration, io, leader, wire) => {}
             () = is_cut_off(&server, Some(from)) => {}
         }
     }
 }
 
 /// Forwards bytes in both directions between a client and the leader.
-async fn forward<IO>(server: &Server, registration: Registration, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
-where
-    IO: AsyncRead + AsyncWrite + Unpin,
-{
+async fn forward(server: &Server, registration: Registration, io: Wire, node: NodeId, wire: Wire) {
     let client = registration.client.clone();
     let (mut from_client, mut to_client) = split(io);
     let (mut from_leader, mut to_leader) = split(wire);
     let up = async {
         let sent = async {
-            to_leader.write_all(&first).await?;
-            to_leader.flush().await?;
-            drop(first);
             let mut buffer = Vec::with_capacity(COPY_BYTES);
             loop {
                 let read = tokio::select! {

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use super::listener;
 use crate::Server;
-use crate::cluster::{Cluster, ClusterEvents, Sockets};
+use crate::clustering::{Cluster, ClusterEvents, Sockets};
 use crate::error::ServerError;
 use crate::host::{Host, Runtime, TcpStream};
 use crate::resume::format::NodeNotice;
 use crate::storage::Replicated;
-use aidb_consensus::cluster::bus::format::PassedClient;
+use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
 use aidb_engine::env::NodeId;
 

@@ -14,15 +14,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::attach::RESUME_TIME;
-use super::forward::{PAUSE, RESUMING_VERSION, connection_id, leader_deadline};
+use super::forward::{PAUSE, connection_id, leader_deadline};
 use crate::Server;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::setting;
 use crate::host::{HostEnv, Instant, run_blocking, sleep};
 use crate::resume::format::{ConnectionId, NodeNotice};
 use crate::resume::subscribers::KnownLeader;
 use crate::script::body::Body;
-use aidb_consensus::cluster::bus::format::{FrameKind, encode_ask};
+use aidb_consensus::cluster::frames::format::{FrameKind, encode_ask};
 use aidb_consensus::raft::LeaderTerm;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::env::{Env, NodeId};
@@ -40,10 +40,8 @@ const SCRIPT_BYTES_MAX: usize = 1 << 20;
 const ROUND_BYTES: usize = 128 << 10;
 
 fn send(cluster: &Cluster, to: NodeId, notice: &NodeNotice<'_>) {
-    if cluster.links.version(to) >= RESUMING_VERSION {
-        let (kind, data) = notice.encode();
-        cluster.links.ask(to, FrameKind::Ask, encode_ask(0, kind, &data));
-    }
+    let (kind, data) = notice.encode();
+    cluster.links.ask(to, FrameKind::Ask, encode_ask(0, kind, &data));
 }
 
 /// Handles a notice from another node.
@@ -139,7 +137,7 @@ pub(super) async fn report_subscribers(server: Weak<Server>, cluster: Arc<Cluste
         while are_moving {
             are_moving = server.subscribers.has_own_before(term(), cluster.leader(0)) && Instant::now() < deadline;
             server.subscribers.note_report(cluster.number, are_moving);
-            for node in cluster.links.members().others().filter(|node| cluster.shares_links_with(*node) == Some(true)) {
+            for node in cluster.links.members().others() {
                 send(&cluster, node, &NodeNotice::SubscribersMoving(are_moving));
             }
             sleep(PAUSE).await;
@@ -167,7 +165,7 @@ pub(super) async fn report_arrivals(server: Weak<Server>, cluster: Arc<Cluster>)
 
         if leader.node == cluster.number {
             server.arrivals.note_report(cluster.number, leader.term);
-        } else if cluster.shares_links_with(leader.node) == Some(true) {
+        } else {
             send(&cluster, leader.node, &NodeNotice::AllResumed { term: leader.term });
         }
     }
@@ -187,8 +185,7 @@ pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
     let mut cursors: SortedMap<NodeId, ScriptCursor> = SortedMap::new();
     let targets = || -> Vec<(NodeId, (LeaderTerm, u64))> {
         let Some(lead) = cluster.held_lead() else { return Vec::new() };
-        let nodes = cluster.others_for_clients().filter(|node| cluster.links.version(*node) >= RESUMING_VERSION);
-        nodes.map(|node| (node, (lead, cluster.links.since_ms(node)))).collect()
+        cluster.others_for_clients().map(|node| (node, (lead, cluster.links.since_ms(node)))).collect()
     };
 
     let mut pin = None;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::clients::WAKE_GROUP;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::host::{Host, Mutex, Runtime, sleep};
 use aidb_consensus::raft::LeaderTerm;
 use aidb_engine::env::NodeId;

@@ -20,10 +20,10 @@ use tokio::sync::Semaphore;
 use super::forward::admit;
 use super::streams::{BULK_BYTES, LinkStream, Multiplexer};
 use crate::Server;
-use crate::cluster::{Cluster, Sockets};
+use crate::clustering::Sockets;
 use crate::host::{Host, HostEnv, Mutex, Runtime, sleep};
-use crate::resume::format::{ConnectionId, LinkRequest, SHARED_LINK, StreamHead, StreamKind};
-use aidb_consensus::cluster::bus::format::PassedClient;
+use crate::resume::format::{LinkRequest, SHARED_LINK, StreamHead, StreamKind};
+use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_engine::base::hash::hash64;
@@ -74,17 +74,7 @@ struct LinkEndpoint {
 
 impl SharedLinks {
     /// Forwards a connection to `node`. Returns `None` if that node is unreachable or cannot serve it.
-    pub(super) async fn pass_on(
-        &self,
-        server: &Arc<Server>,
-        cluster: &Cluster,
-        node: NodeId,
-        client: &PassedClient,
-    ) -> Option<Wire> {
-        // Only a resumable connection can survive the failure of a link, so any other gets its own.
-        if ConnectionId::from_peer(&client.peer).is_none() || !cluster.shares_links_with(node)? {
-            return Box::pin(cluster.links.pass_on(&Sockets::default(), node, client)).await.ok()?;
-        }
+    pub(super) async fn pass_on(&self, server: &Arc<Server>, node: NodeId, client: &PassedClient) -> Option<Wire> {
         let mut stream = self.open(server, node, &client.encode())?;
         stream.is_answered().await.then(|| Box::new(stream) as Wire)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::Server;
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::error::ServerError;
 pub(crate) use crate::session::serve as serve_client;
 use crate::storage::Replicated;

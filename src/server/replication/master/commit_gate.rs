@@ -11,13 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::error::ServerError;
 use crate::host::{HostEnv, sleep, unblock};
 use crate::storage::leadership::LeaderTerm;
 use aidb_engine::env::Env;
 use aidb_engine::planted;
-use aidb_redis::replication::{ReplicationId, Stream};
+use aidb_redis::psync::{ReplicationId, Stream};
 
 pub(super) const LEADER_CHANGED: &str = "this node no longer leads the cluster";
 const RETRY_DELAY: Duration = Duration::from_millis(10);

@@ -21,9 +21,9 @@ use crate::replication::Replication;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::env::{Disk, Env, Mono};
 use aidb_engine::log::LogOptions;
-use aidb_redis::command::db::replication::cluster_stream::{ClusterStream, has_cluster_stream};
+use aidb_redis::command::db::propagation::cluster_stream::{ClusterStream, has_cluster_stream};
 use aidb_redis::command::dump::SnapshotParts;
-use aidb_redis::replication::{DiskBacklog, Reader, ReplicationId};
+use aidb_redis::psync::{DiskBacklog, Reader, ReplicationId};
 
 /// The options that a replica has sent with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]

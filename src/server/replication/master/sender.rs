@@ -39,12 +39,12 @@ use crate::replication::Replication;
 use crate::storage::resync_room::{Pace, ResyncRoom};
 use aidb_engine::base::{Error, Result};
 use aidb_engine::env::{Env, Mono};
-use aidb_redis::command::db::replication::raft_log::{LogCursor, LogSearch};
+use aidb_redis::command::db::propagation::raft_log::{LogCursor, LogSearch};
 use aidb_redis::command::db::{DatabaseSnapshot, ReplicaCopy};
 use aidb_redis::command::dump;
 use aidb_redis::command::number::parse_integer;
-use aidb_redis::replication::psync::Ancestry;
-use aidb_redis::replication::{History, Reader, ReplicationId, StreamPosition, StreamReport};
+use aidb_redis::psync::handshake::Ancestry;
+use aidb_redis::psync::{History, Reader, ReplicationId, StreamPosition, StreamReport};
 use aidb_redis::resp::{Limits, Parser};
 
 /// Maximum size of one write to a replica.
@@ -404,9 +404,8 @@ impl Sender<'_> {
         let parts = self.options.parts;
         let created = replication.env.wall().millis() / 1000;
         let is_valkey = self.options.is_valkey;
-        let write = move |sink| {
-            dump::save_for_replica_as::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink)
-        };
+        let write =
+            move |sink| dump::save_for_replica::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink);
         let eof_marker = replication.new_stream_id().to_string();
 
         if self.options.takes_eof {

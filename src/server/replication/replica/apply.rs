@@ -20,7 +20,7 @@ use aidb_engine::env::Env;
 use aidb_redis::command::Context;
 use aidb_redis::command::db::Diverged;
 use aidb_redis::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use aidb_redis::replication::{History, StreamPosition};
+use aidb_redis::psync::{History, StreamPosition};
 use aidb_redis::resp::{Encoder, Protocol};
 
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
@@ -386,7 +386,8 @@ impl Applier {
         }
 
         let mut deadline = None;
-        while !replication.libraries.has_reached(history.id, offset) && cluster.ask_for_library_position() {
+        while !replication.libraries.has_reached(history.id, offset) {
+            cluster.ask_for_library_position();
             let now = replication.env.now();
             if self.spool.is_closed() && now >= *deadline.get_or_insert(now.after(LAST_LIBRARY_TIMEOUT)) {
                 return Ok(false);

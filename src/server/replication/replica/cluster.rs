@@ -10,8 +10,8 @@
 //!
 //! When the [guard](super::guard) refuses a replaced master for any group, the number of that group's order is recorded
 //! in the metadata, and no group accepts a full resync until the next order. Each leader also writes a *fence* into its
-//! groups: the same order with the next number. Release 0.4.0 has no guard, but it opens no link for a group that is
-//! ahead of the order in the metadata. The refusal has its own setting so that it cannot overwrite a concurrent order.
+//! groups: the same order with the next number. That ends the links of the refused order, and grants no consent.
+//! The refusal has its own setting so that it cannot overwrite a concurrent order.
 //!
 //! **Invariants**
 //! - One link at a time writes to a group: each link begins a new replication *term* in its databases, which then
@@ -22,7 +22,7 @@
 //! `one_refusal_protects_every_group` and `redis_migrates_into_a_sharded_cluster_while_a_leader_dies`.
 //!
 //! **Limits:** orders are numbered by the nodes' clocks. If two are issued at the same instant, groups may follow
-//! different ones until the next order. A leader that runs 0.4.0 writes no fence.
+//! different ones until the next order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use std::time::Duration;
 use super::link::keep_link;
 use super::state::log_master;
 use super::status::{LinkMember, LinkState, LinkStatus};
-use crate::cluster::Cluster;
+use crate::clustering::Cluster;
 use crate::config::value::{Master, SettingValue};
 use crate::error::{ReplyError, ServerError, failure};
 use crate::host::{Task, sleep, unblock};
@@ -67,7 +67,7 @@ impl RefusedOrder {
         RefusedOrder::parse(&text).map(Some).ok_or_else(|| failure!("the cluster's {REFUSED_SETTING} is malformed"))
     }
 
-    /// Returns the order number that keeps release 0.4.0 from linking a group.
+    /// Returns the order number of the refusal's fence.
     fn fence(self) -> u64 {
         self.0.saturating_add(1)
     }

@@ -31,9 +31,9 @@ use crate::replication::Replication;
 use aidb_engine::base::ErrorKind;
 use aidb_engine::env::Env;
 use aidb_engine::planted;
-use aidb_redis::command::db::replication::followed::Followed;
+use aidb_redis::command::db::propagation::followed::Followed;
 use aidb_redis::command::replica::{AnnouncedCopy, Target};
-use aidb_redis::replication::{History, ReplicationId, StreamPosition};
+use aidb_redis::psync::{History, ReplicationId, StreamPosition};
 use aidb_redis::repository::dataset::Role;
 
 const MASTER_LACKS_DATA: &str = "the master may have restored a backup or lost its data, and this replica may have \
@@ -242,7 +242,7 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_redis::replication::psync::SnapshotEnd;
+    use aidb_redis::psync::handshake::SnapshotEnd;
 
     /// Builds a history from its first ID, and the later ones with the offsets at which they begin.
     fn history(first: u8, later: &[(u8, u64)]) -> History {

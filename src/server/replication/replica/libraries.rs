@@ -8,11 +8,10 @@
 //! **Invariant:** no group applies a write from the stream before the libraries have the changes that precede it.
 //! **Checked by** `no_group_shows_a_write_before_an_earlier_library`.
 //!
-//! **Limits:** a leader of group 0 that runs 0.4.0 or earlier cannot be asked, so nobody waits for it. Neither does a
-//! full resync of other groups.
+//! **Limit:** a full resync of other groups does not wait for the libraries.
 
 use crate::host::Mutex;
-use aidb_redis::replication::ReplicationId;
+use aidb_redis::psync::ReplicationId;
 
 /// Positions in a master's stream before which all library changes have taken effect.
 #[derive(Default)]

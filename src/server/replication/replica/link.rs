@@ -30,8 +30,8 @@ use aidb_engine::env::{Env, Mono};
 use aidb_redis::command::replica;
 use aidb_redis::command::replica::AnnouncedCopy;
 use aidb_redis::persistence::append_only::format::put_command;
-use aidb_redis::replication::psync::{Ancestry, Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
-use aidb_redis::replication::{History, ReplicationId, StreamPosition};
+use aidb_redis::psync::handshake::{Ancestry, Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use aidb_redis::psync::{History, ReplicationId, StreamPosition};
 
 /// Bounds for the reconnection backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

@@ -26,7 +26,7 @@ use aidb_engine::planted;
 use aidb_redis::command::Failure;
 use aidb_redis::command::registry::tags::REPAIRS_LOG;
 use aidb_redis::command::registry::{STALE, WRITE};
-use aidb_redis::replication::ReplicationId;
+use aidb_redis::psync::ReplicationId;
 use aidb_redis::repository::dataset::Role;
 
 /// Minimum interval between full resyncs of a diverged replica.

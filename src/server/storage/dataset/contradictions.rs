@@ -166,7 +166,12 @@ fn elsewhere(config: &Config) -> Option<(std::path::PathBuf, String)> {
         return None;
     }
 
-    let data_dir = config.candidate_dirs().into_iter().find(|dir| *dir != config.data_dir)?;
+    let defaults = [Config::default().data_dir, Config::like_redis().data_dir];
+    if config.has(setting::DIR.parameter) || !defaults.contains(&config.data_dir) {
+        return None;
+    }
+
+    let data_dir = defaults.into_iter().find(|dir| *dir != config.data_dir)?;
     let other = Config { data_dir: data_dir.clone(), ..config.clone() };
     if has_keys(&other) {
         return Some((data_dir, unloaded_engine(&other)));

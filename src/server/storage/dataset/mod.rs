@@ -27,7 +27,6 @@ use std::path::{Path, PathBuf};
 use aidb_redis::persistence::append_only::load::LogEnd;
 use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, OLD_RESTORE_FILE, Role, Storage};
 
-use crate::config::file::empty::DISK_ENGINE_MARKER;
 use crate::config::security::Confirmation;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
@@ -36,6 +35,9 @@ use aidb_engine::base::Error;
 use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, read_file};
 use aidb_engine::planted;
 use aidb_redis::repository::restore::USERS_FILE;
+
+/// An empty file by which releases up to 0.5.0 recorded that the disk engine has used a data directory last.
+const DISK_ENGINE_MARKER: &str = "disk-engine";
 
 pub(crate) use contradictions::has_keys;
 

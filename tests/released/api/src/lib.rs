@@ -119,10 +119,10 @@ pub fn keys(case: &Path) -> Result<Option<KeyRing>, Failure> {
     Ok(if file.exists() { Some(KeyRing::parse(&std::fs::read_to_string(file)?)?) } else { None })
 }
 
-/// Returns the release that the fixture in `case` stays compatible with.
+/// Returns the release that the fixture in `case` stays compatible with, unless its operator has had to remove that.
 pub fn compatible_with(case: &Path) -> Result<Option<Release>, Failure> {
     let release = std::fs::read_to_string(case.join("compatible-with")).ok();
-    Ok(release.map(|release| release.parse()).transpose()?)
+    Ok(release.map(|release| release.parse()).transpose()?.filter(|release| *release >= Release::PREVIOUS))
 }
 
 /// Returns how the database in `case` is opened: as its writer did, as far as that matters for reading.

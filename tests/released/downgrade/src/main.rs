@@ -3,18 +3,16 @@
 //! The `downgrade-library` step of `.ci/run` builds this program twice, against the last release and against this
 //! checkout, so it may use only the API that both have. `NEW_BUILD OLD_BUILD DIR` runs the scenarios in the new
 //! directory DIR. They start the two builds in turn, each time for one [action](act) on the same data.
-#![allow(clippy::disallowed_methods, reason = "compares files from outside the database")]
 
 mod application;
 mod workload;
 
 use aidb::Release;
 use application::{Application, SETUPS};
-use std::collections::BTreeMap;
+use std::env;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{env, fs};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -37,7 +35,6 @@ fn run_scenarios(old: &Path, dir: &Path) -> Result {
     let last_release: Release = String::from_utf8(Command::new(old).arg("release").output()?.stdout)?.parse()?;
     let old = Build { program: old, compatible_with: None };
     let compatible = Build { program: &new, compatible_with: Some(last_release) };
-    let unrestricted = Build { program: &new, compatible_with: None };
 
     for ending in ["write-and-close", "write-and-crash"] {
         for setup in SETUPS {
@@ -48,20 +45,6 @@ fn run_scenarios(old: &Path, dir: &Path) -> Result {
                 data.run(reader, "verify-copies")?;
             }
             data.run(old, "verify")?;
-        }
-
-        // Later releases read compact WAL frames.
-        if last_release == Release::V0_4_0 {
-            println!("{last_release} refuses compact WAL frames until they are converted: {ending}");
-            let mut data = Scenario { dir: dir.join(format!("compact-{ending}")), setup: "plain", ending, rounds: 0 };
-            data.write(old)?;
-            data.write(unrestricted)?;
-            data.assert_refused(old, "needs release 0.5.0 or later, for the feature compact-wal")?;
-            data.run(old, "verify-copies")?;
-
-            data.run(compatible, "open-and-close")?;
-            data.write(old)?;
-            data.run(unrestricted, "verify")?;
         }
     }
     Ok(())
@@ -76,7 +59,6 @@ fn act(action: &str, dir: &Path, setup: &str, rounds: u32, compatible_with: Opti
 
     let application = Application::open(dir, options)?;
     match action {
-        "open-and-close" => {}
         "verify" => application.verify(rounds)?,
         "write-and-close" | "write-and-crash" => {
             application.verify(rounds)?;
@@ -138,28 +120,4 @@ impl Scenario {
         self.rounds += 1;
         Ok(())
     }
-
-    /// Asserts that `build` fails to open the data with `message`, and leaves every file as it was.
-    fn assert_refused(&self, build: Build, message: &str) -> Result {
-        let before = read_files(&self.dir)?;
-        let output = self.command(build, "open-and-close").output()?;
-        let error = String::from_utf8_lossy(&output.stderr);
-
-        assert!(!output.status.success() && error.contains(message), "expected {message:?}, but got {error:?}");
-        assert!(read_files(&self.dir)? == before, "the refused open changed {}", self.dir.display());
-        Ok(())
-    }
-}
-
-fn read_files(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            files.extend(read_files(&path)?);
-        } else {
-            files.insert(path.clone(), fs::read(path)?);
-        }
-    }
-    Ok(files)
 }

@@ -17,8 +17,6 @@ const STATE_TEXTS: [Template; 7] = [
     refusals::WRITE_IN_READ_ONLY_SCRIPT,
     refusals::SCRIPT_KILLED,
 ];
-/// Errors that a server may return only if `compatible-with` is set.
-const COMPATIBILITY_TEXTS: [Template; 2] = [refusals::FEATURE_RULED_OUT, refusals::FORM_RULED_OUT];
 /// Errors that only a cluster node may return.
 const CLUSTER_TEXTS: [Template; 2] = [refusals::FEATURE_LACKING_AT_NODE, refusals::FEATURE_UNKNOWN_AT_NODES];
 
@@ -64,7 +62,7 @@ pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
 
 /// Returns whether a command was rejected, without effect, because an older release could not read its result.
 pub(super) fn is_ruled_out(text: &str) -> bool {
-    COMPATIBILITY_TEXTS.iter().any(|template| is_whole(text, *template))
+    is_whole(text, refusals::FEATURE_RULED_OUT)
 }
 
 #[cfg(test)]

@@ -79,13 +79,6 @@ impl Subscriber {
         }
     }
 
-    /// Records that the subscriptions were restored, and may have missed messages until `now`.
-    pub(super) fn restart(&mut self, now: Time) {
-        for subscription in self.0.values_mut() {
-            subscription.since = now;
-        }
-    }
-
     /// Applies a subscribe or unsubscribe confirmation.
     pub(super) fn confirm(&mut self, reply: &Reply, now: Time) {
         let [Reply::Bulk(command), Reply::Bulk(name), _] = reply.elements() else { return };

@@ -57,7 +57,7 @@ impl ServerModel {
                 self.release_open_batches(port);
                 self.resumable.entry(port).or_default().confirmed = number;
                 if replayed_bytes == 0 {
-                    self.end_replay(place, port);
+                    self.end_replay(port);
                 }
             }
             AttachmentEvent::Ended { ref peer, number, delivered_bytes, is_in_doubt } => {
@@ -107,7 +107,7 @@ impl ServerModel {
         if !replay.is_empty() {
             self.require_answer(place, began, || "a replay".to_owned())?;
             self.check_sent(place, replay, true)?;
-            self.end_replay(place, port);
+            self.end_replay(port);
         }
         self.check_sent(place, rest, false)
     }
@@ -127,14 +127,9 @@ impl ServerModel {
         self.acknowledgements.push((now, promised));
     }
 
-    fn end_replay(&mut self, place: Place, port: u16) {
-        let may_miss_messages = self.setting(place.node, "compatible-with") == "0.3.0";
-        let now = self.tick();
+    fn end_replay(&mut self, port: u16) {
         if let Some(session) = self.sessions.get_mut(&port) {
             session.resume();
-            if may_miss_messages {
-                session.subscriber.restart(now);
-            }
         }
     }
 

@@ -123,6 +123,7 @@ impl EngineOptions {
             encryption: self.keys(incarnation),
             listener: None,
             compatible_with: None,
+            keeps_wal_layout: false,
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct Settings {
     pub(crate) default_level: Option<Level>,
     /// The background job that must finish on its own after the last step.
     pub(crate) idle_job: Option<IdleJob>,
-    /// Whether the WAL switches to compact frames, which every third open reverses. Otherwise it has only full frames.
+    /// Whether the WAL switches to compact frames. Otherwise it has only full frames.
     pub(crate) has_compact_wal: bool,
 }
 
@@ -192,9 +192,8 @@ impl EngineWorkload {
             options.memtable_bytes = if options.memtable_bytes > 6 << 10 { 4 << 10 } else { 16 << 10 };
         }
 
-        let is_compact = self.settings.has_compact_wal && opening % 3 != 2;
-        let compatible_with = (!is_compact).then_some(aidb::Release::V0_4_0);
-        self.with_settings(Options { compatible_with, ..options.opened(opening, incarnation) })
+        let keeps_wal_layout = !self.settings.has_compact_wal;
+        self.with_settings(Options { keeps_wal_layout, ..options.opened(opening, incarnation) })
     }
 
     fn with_settings(&self, mut options: Options) -> Options {

@@ -325,9 +325,6 @@ fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
 
 /// Checks that a restored backup contains the function library and ACL user acknowledged before it `began`.
 fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], began: Time) -> Result<(), String> {
-    if shared.was_upgrading(began) {
-        return Ok(());
-    }
     let is_cluster = shared.topology().is_cluster();
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
 

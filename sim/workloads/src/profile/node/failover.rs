@@ -13,7 +13,7 @@
 //! **Invariant:** `PUBLISH` counts every subscriber that gets its message and stays connected, even one that a slow
 //! link keeps between two leaders. **Tripped by** `resume_subscriber_uncounted`.
 
-use super::case::{ALL_NODES, Action, Flag, Interruption, MASTER, Op, Step, Stop, Trouble, Workload};
+use super::case::{ALL_NODES, Action, Interruption, MASTER, Op, Step, Stop, Trouble, Workload};
 use super::client::{Client, Connection, command, deadline};
 use super::production;
 use super::shared::{now_ns, ns_after, world};
@@ -49,9 +49,6 @@ const ANY_REPLY: &str = "*";
 const LATE_MS: u32 = 600;
 /// The number of messages that are published while a subscriber is late.
 const LATE_MESSAGES: u32 = 12;
-/// Every this many turns, the nodes forward each client over its own link, as 0.3.0 does.
-const COMPATIBLE_PERIOD: u64 = 5;
-const COMPATIBLE_RELEASE: &str = "0.3.0";
 
 /// Returns a seed's index among the failover seeds, if it is one.
 pub(super) fn turn_of(profile: Profile, seed: u64) -> Option<u64> {
@@ -62,9 +59,6 @@ pub(super) fn turn_of(profile: Profile, seed: u64) -> Option<u64> {
 /// Replaces the operator steps with a few interruptions.
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     workload.steps.retain(|step| matches!(step, Step::Client { op, .. } if !op.action.is_operator_action()));
-    if turn % COMPATIBLE_PERIOD == 2 && !workload.flags.iter().any(|flag| flag.text.starts_with("compatible-with")) {
-        workload.flags.push(Flag { node: None, text: format!("compatible-with {COMPATIBLE_RELEASE}") });
-    }
     let first = INTERRUPTIONS[(turn / 2) as usize % INTERRUPTIONS.len()];
     let action = Action::Trouble(Trouble::Failovers(first, random.pick(&INTERRUPTIONS)));
     production::insert(workload, 0, Op { pause_ms: 0, node: MASTER, action });
@@ -136,10 +130,7 @@ impl Client {
             }
             let result = self.run_interrupted(&format!("once{step}.{round}"), interruption);
 
-            let is_default = |node: &u8| {
-                ["", COMPATIBLE_RELEASE].contains(&&*setting(&self.shared, *node, "compatible-with"))
-                    && setting(&self.shared, *node, "cluster-wait").is_empty()
-            };
+            let is_default = |node: &u8| setting(&self.shared, *node, "cluster-wait").is_empty();
             let is_promised =
                 self.shared.workload().old_nodes.is_empty() && self.shared.members().iter().all(is_default);
             let must_answer = is_promised && self.is_calm("a surviving node leaves no outcome unknown");
@@ -161,8 +152,7 @@ impl Client {
             }
         }
 
-        let is_current = |node: &u8| setting(&self.shared, *node, "compatible-with").is_empty();
-        let has_handover = self.shared.workload().old_nodes.is_empty() && self.shared.members().iter().all(is_current);
+        let has_handover = self.shared.workload().old_nodes.is_empty();
         if has_handover && interruptions.contains(&Interruption::Transfer) && self.await_health() {
             let uncounted = self.publish_to_late_subscriber(&format!("late{step}"));
             count("PUBLISH counts every receiver", uncounted.is_some());

@@ -55,7 +55,6 @@ const IN_MEMORY_WITH_LOG: &[&str] = &["engine memory", "appendonly yes", "save "
 const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 1 5", "aof-use-rdb-preamble no"];
 const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
 const ON_DISK: &[&str] = &[];
-const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.2.0", "compatible-with 0.1.1", "compatible-with 0.1.0"];
 
 /// A topology without its node and group counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -867,7 +866,7 @@ impl Generator {
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
         if self.combination.has("compatible-with") || self.allows_downgrade() {
-            flags.push(Flag::for_all(self.one_of(&COMPATIBLE_FLAGS)));
+            flags.push(Flag::for_all(&format!("compatible-with {}", aidb::Release::PREVIOUS)));
         }
 
         if self.topology.is_cluster() {

@@ -90,11 +90,6 @@ impl Client {
             state.is_healthy = true;
             state.model.causes.note_healthy();
             state.is_replacing = false;
-            if state.upgraded.is_none()
-                && state.nodes_where(|node_state| node_state.is_old && node_state.is_member()).is_empty()
-            {
-                state.upgraded = Some(state.tick());
-            }
         });
         self.healthy_at_ns = now_ns();
         world().core.borrow_mut().exemptions.note_healthy(started_ns, self.healthy_at_ns);

@@ -3,7 +3,7 @@
 use super::client::{Client, Connection, deadline};
 use super::supervisor::PORT;
 use aidb::env::NodeId;
-use aidb_consensus::cluster::bus::format::{
+use aidb_consensus::cluster::frames::format::{
     FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head,
 };
 

@@ -85,9 +85,6 @@ impl Client {
             let answered = self.shared.with(|state| state.tick());
             self.with_register(kind, node, |register| register.acknowledge(step, answered));
         }
-        if is_acknowledged && is_cluster && kind == Metadata::User {
-            self.check_rule_gate(node);
-        }
         is_acknowledged
     }
 
@@ -115,7 +112,7 @@ impl Client {
         let allowed = self.allowed(kind, node, called);
         // Outside a cluster the library is ordinary data, which the model checks.
         let is_data = kind == Metadata::Library && !self.shared.topology().is_cluster();
-        if is_data || !count("a node acts on the latest metadata", !self.shared.was_upgrading(called)) {
+        if !count("a node acts on the latest metadata", !is_data) {
             return;
         }
         if allowed.contains(&value) {

@@ -122,7 +122,7 @@ const CLIENT_VISIBLE_RAFT_BUGS: [&str; 2] = ["raft_ack_before_sync", "raft_reply
 
 /// Returns the bugs that can be planted.
 pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
-    use aidb_redis::{command, persistence, replication, repository};
+    use aidb_redis::{command, persistence, psync, repository};
 
     let mut single = [command::PLANTED_BUGS, persistence::PLANTED_BUGS].concat();
     if command::HAS_HANDLER_BUGS {
@@ -130,7 +130,7 @@ pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
         // The other step bugs need a crash within one command, which `step_scenarios.rs` injects at every operation.
         single.extend(command::STEP_PLANTED_BUGS.iter().filter(|(bug, _)| *bug == "cmd_step_marker_kept"));
     }
-    let mut replicas = [replication::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
+    let mut replicas = [psync::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
     let server = Program::installed().map_or(&[][..], |program| program.planted_bugs);
 
     match profile {

@@ -19,9 +19,7 @@ const TURNS: [(u64, Range<u64>); 4] = [(42, 10..11), (43, 20..21), (51, 22..23),
 
 /// Enables the index, if it is the turn of `seed` and the workload allows it.
 pub(super) fn stage(workload: &mut Workload, seed: u64) {
-    let is_ruled_out = workload.topology.is_cluster()
-        || !workload.old_nodes.is_empty()
-        || workload.flags.iter().any(|flag| flag.text == "engine memory" || flag.name() == "compatible-with");
+    let is_ruled_out = workload.topology.is_cluster() || workload.flags.iter().any(|flag| flag.text == "engine memory");
     if is_ruled_out || !TURNS.iter().any(|(modulus, remainders)| remainders.contains(&(seed % modulus))) {
         return;
     }

@@ -139,18 +139,14 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
             report(releases::check_version(shared, metadata.version, &member.address));
         }
     } else if let Some(event) = event.downcast_ref::<LeaseEvent>() {
-        let is_upgrading = shared.was_upgrading(shared.with(|state| state.tick()));
         shared.with(|state| match *event {
-            // The leader may be unaware of a lease granted mid-upgrade, and that lease may outlast the upgrade.
-            LeaseEvent::Renewed(_) if is_upgrading => {}
             LeaseEvent::Renewed(until) => state.leases.note_lease(node, until.0),
             LeaseEvent::Acknowledged(cluster, revision) => state.leases.note_acknowledged(cluster, revision),
         });
 
-        if aidb_sim::runtime::exemptions::count("a node with a lease has each acknowledged change", !is_upgrading) {
-            let clock_ns = |node| world().core.borrow().faults.clocks[usize::from(node)].shows(now_ns());
-            report(shared.with(|state| state.leases.check(clock_ns)).map_err(|why| ("stale-metadata", why)));
-        }
+        aidb_sim::runtime::exemptions::count("a node with a lease has each acknowledged change", true);
+        let clock_ns = |node| world().core.borrow().faults.clocks[usize::from(node)].shows(now_ns());
+        report(shared.with(|state| state.leases.check(clock_ns)).map_err(|why| ("stale-metadata", why)));
     }
 }
 

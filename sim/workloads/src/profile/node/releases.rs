@@ -1,14 +1,15 @@
 //! Mixed-version testing: nodes on older releases, downgrades, and data compatibility checks.
 //!
-//! An old node runs the current code but reports an earlier version. The real binary rejects a directory with a format
-//! marker, which records that the data needs a newer release. It also exits when its peers reject it. The operator then
+//! An old node runs the current code but reports the previous release's version. That release has every real format,
+//! so JSON documents and Bloom filters count as a made-up later one. The real binary rejects a directory whose format
+//! marker names a newer release. It also exits when its peers reject it. The operator then
 //! restarts it on the current release.
 //!
 //! **Invariant:** a node never holds data that its release would misread. **Tripped by** `gate_mark_not_written`,
 //! `gate_follower_unmarked` and `gate_old_node_admitted`. A node that has always been a member on its release is never
 //! rejected. **Tripped by** `gate_ignores_old_nodes`. The cluster version stays at that of any node that was never
-//! upgraded. **Tripped by** `gate_version_of_newest_node`. Under `compatible-with`, no data requires a later release,
-//! and no directory has a format marker that the named release would reject. **Tripped by** `cmd_patches_skip_gate`.
+//! upgraded. **Tripped by** `gate_version_of_newest_node`. Under `compatible-with`, no data requires a later release.
+//! A directory's format marker covers all of its records. **Tripped by** `cmd_patches_skip_gate`.
 
 use super::case::Stop;
 use super::client::Client;
@@ -18,65 +19,43 @@ use crate::check::format_markers::admitted_release;
 use crate::check::server::CheckResult;
 use aidb::Release;
 use aidb_engine::lsm::GateEvent;
-use aidb_redis::command::db::DatabaseSnapshot;
+use aidb_redis::command::db::{DatabaseSnapshot, FUTURE_FORMAT};
 use aidb_redis::command::format::{Header, Kind};
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::{Cause, DISK, Lasts, Nodes, add_exemption, count, is_exempt, since};
 use aidb_sim::runtime::scheduler::NODES_MAX;
 
-/// The protocol versions that a rolling upgrade may start from.
-const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];
-/// The default downgrade target, which lacks most features.
-const DOWNGRADE_TARGET: Release = Release::V0_1_0;
 /// The limit that tells a node which protocol version to emulate.
 const VERSION_LIMIT: &str = "cluster_version";
 
-fn old_version() -> u32 {
-    OLD_VERSIONS[roll(world().seed(), "old version", 0) as usize % OLD_VERSIONS.len()]
-}
-
 /// Sets the protocol version that `node` emulates when it next starts.
 pub(super) fn install(shared: &Shared, node: u8) {
-    // Downgrade no further than `compatible-with`, because no format marker would stop an older release.
-    let target_release = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
-    let version = shared.node(node, |node_state| {
-        if node_state.is_old {
-            old_version()
-        } else if node_state.is_downgraded {
-            target_release.protocol()
-        } else {
-            Release::CURRENT.protocol()
-        }
-    });
-    shared.with(|state| state.model.causes.has_had_old_node |= version < Release::CURRENT.protocol());
-    world().machines.borrow_mut().get(node).limits.insert(VERSION_LIMIT, version.into());
+    let is_old = shared.node(node, |node_state| node_state.is_old || node_state.is_downgraded);
+    shared.with(|state| state.model.causes.has_had_old_node |= is_old);
+    let version = if is_old { Release::PREVIOUS } else { Release::CURRENT }.protocol();
+    world().machines.borrow_mut().get(node).limits.extend([(VERSION_LIMIT, version.into()), (FUTURE_FORMAT, 1)]);
 }
 
 /// Checks an event from the engine on `node`.
 pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
-    let is_readable_by = |reader: Release| match event {
-        GateEvent::Needs(release) => release <= reader,
-        // Earlier releases reject every marker. What a marker requires is reported as `Needs`.
-        GateEvent::FoundMark => reader >= Release::V0_2_0,
-    };
+    let (GateEvent::Needs(release) | GateEvent::FoundMark(release)) = event;
     if let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>()
-        && !is_readable_by(limit)
+        && limit < release
     {
         world().violate("old-node-misreads", format!("a node cannot downgrade to {limit}; node {node}, {event:?}"));
     }
 
     let Some(version) = world().machines.borrow_mut().get(node).limits.get(VERSION_LIMIT).copied() else { return };
     match event {
-        GateEvent::FoundMark => {
+        _ if version >= release.protocol().into() => {}
+        GateEvent::FoundMark(_) => {
             upgrade(shared, node);
             install(shared, node);
         }
-        GateEvent::Needs(release) if version < release.protocol().into() => {
+        GateEvent::Needs(_) => {
             let message =
                 format!("node {node} uses protocol version {version}, but has data that requires release {release}");
             world().violate("old-node-misreads", message);
         }
-        GateEvent::Needs(_) => {}
     }
 }
 
@@ -88,10 +67,8 @@ pub(super) fn check_formats(
     snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>,
 ) -> CheckResult {
     let configured = setting(shared, node, "compatible-with").parse::<Release>().ok();
-    // Releases before 0.2.0 get no marker, and a full disk may delay one.
-    let needs_marker = configured.is_none_or(|limit| limit >= Release::V0_2_0)
-        && shared.with(|state| state.is_healing)
-        && !is_exempt(DISK, Nodes::One(node), since(now_ns()));
+    // A full disk may delay a marker.
+    let needs_marker = shared.with(|state| state.is_healing) && !is_exempt(DISK, Nodes::One(node), since(now_ns()));
     if setting(shared, node, "engine") == "memory" || (configured.is_none() && !needs_marker) {
         return Ok(());
     }
@@ -126,11 +103,9 @@ fn min_release(header: &Header, payload: &[u8]) -> Release {
     match (header.kind, header.split) {
         // This header identifies a collection that uses patches.
         (Kind::List | Kind::Set | Kind::Zset | Kind::Hash, Some((_, 0))) => Release::V0_2_0,
-        // A document that is stored in leaves.
-        (Kind::Json, Some(_)) if payload.starts_with(&[0xff]) => Release::V0_2_0,
         // A string in wide chunks.
         (Kind::String, Some(_)) if !payload.is_empty() => Release::V0_1_1,
-        (Kind::Json | Kind::Bloom, _) => Release::V0_1_1,
+        (Kind::Json | Kind::Bloom, _) => Release::CURRENT,
         _ => Release::V0_1_0,
     }
 }
@@ -144,7 +119,7 @@ pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> Che
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
     count("a cluster has the version of its oldest node", true);
-    let node_version = old_version();
+    let node_version = Release::PREVIOUS.protocol();
     if version > node_version {
         let reason = format!(
             "the cluster version is newer than a member supports; {version}, but node {node} has {node_version}"
@@ -174,15 +149,6 @@ fn upgrade(shared: &Shared, node: u8) {
 }
 
 impl Client {
-    /// Checks that a cluster node under `compatible-with` rejects an ACL rule that names a command of 0.4.0.
-    pub(super) fn check_rule_gate(&mut self, node: u8) {
-        let limit = setting(&self.shared, node, "compatible-with").parse::<Release>();
-        let lacks_command = limit.is_ok_and(|limit| limit < Release::V0_4_0);
-        if lacks_command && self.ask_node(node, "ACL SETUSER newer -corruption").is_done() {
-            self.env.violation("old-node-misreads", format!("an ACL rule requires a newer release; node {node}"));
-        }
-    }
-
     /// Downgrades a node to the previous release or, if `joins` is set, starts a new node on it.
     pub(super) fn start_previous_release(&mut self, node: u8, joins: bool) {
         let count = self.shared.with(|state| state.nodes.len());

@@ -140,8 +140,6 @@ pub(super) struct State {
     pub(super) removals: u64,
     /// The nodes whose wall clocks have jumped, each with its start count at the time.
     pub(super) stepped: BTreeMap<u8, u64>,
-    /// When all nodes were first seen healthy and upgraded.
-    pub(super) upgraded: Option<Time>,
     pub(super) is_over: bool,
     /// The number of clients that write continuously, and whether they have been told to stop.
     pub(super) background_writers: u32,
@@ -277,12 +275,6 @@ impl Shared {
     /// Returns whether a node is still running the process with start count `starts`.
     pub(super) fn still_runs(&self, node: u8, starts: u64) -> bool {
         self.node(node, |node_state| node_state.is_running && node_state.starts == starts)
-    }
-
-    /// Returns whether the cluster may have included old nodes at `moment`. Old nodes do not use metadata leases.
-    pub(super) fn was_upgrading(&self, moment: Time) -> bool {
-        let is_over = self.with(|state| state.upgraded.is_some_and(|upgraded| upgraded < moment));
-        !self.workload().old_nodes.is_empty() && !is_over
     }
 
     /// Resolves a step's node selector to an actual node.

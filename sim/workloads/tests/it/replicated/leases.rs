@@ -4,7 +4,7 @@ use super::scenarios::{SECOND, kind, scenario};
 use super::{Map, open_map};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::replicated::{ChangeKind, Cluster, Condition, Data, KnownNodes, LeaseId, Replicated, Revision, Txn};
-use aidb::{ErrorKind, Options, Release, Result, WriteBatch};
+use aidb::{ErrorKind, Options, Result, WriteBatch};
 use aidb_sim::{FaultConfig, SimEnv, SimNode};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -276,43 +276,6 @@ fn revisions_stay_exact_while_a_node_joins() {
 }
 
 #[test]
-fn new_formats_wait_for_all_nodes_and_then_exclude_older_versions() {
-    with_cluster(|fixture| {
-        let former = || Options { compatible_with: Some(Release::V0_1_1), ..Options::default() };
-        let nodes = [fixture.open(0), fixture.open(1), fixture.open_with(2, fixture.cluster(2), former())];
-        nodes[2].put_with_ttl("key", "value", 100 * SECOND)?;
-        for db in &nodes {
-            let errors = [
-                db.grant(SECOND).unwrap_err(),
-                db.lock("lock", SECOND).unwrap_err(),
-                db.get_versioned("key").unwrap_err(),
-                db.transact(Txn::new()).unwrap_err(),
-            ];
-
-            for error in errors {
-                assert!(
-                    *error.kind() == ErrorKind::InvalidArgument && error.to_string().contains("compatible_with"),
-                    "{error}"
-                );
-            }
-            assert_eq!(db.cache("")?.get("key").unwrap(), b"value");
-        }
-
-        let [first, _second, third] = nodes;
-        third.close()?;
-        let third = fixture.open(2);
-        third.snapshot()?;
-        fixture.env.sleep(SECOND);
-        first.grant(SECOND)?.close()?;
-        third.snapshot()?;
-        third.close()?;
-        let refused = Replicated::open_in(fixture.disks[2].clone(), "/db", fixture.cluster(2), former()).unwrap_err();
-        assert!(refused.to_string().contains("leases-and-revisions"), "{refused}");
-        Ok(())
-    });
-}
-
-#[test]
 fn tokens_and_conditions_stay_right_after_a_recovery() {
     with_cluster(|fixture| {
         let [db, second, third] = fixture.open_three();
@@ -401,31 +364,23 @@ fn a_failed_unlock_takes_effect_after_the_outage() {
 }
 
 #[test]
-fn a_restart_releases_locks_once_all_nodes_record_owners() {
+fn a_restart_releases_only_the_locks_of_its_node() {
     with_cluster(|fixture| {
-        let older = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
-        let [db, other] = [0, 1].map(|node| fixture.open(node));
-        let third = fixture.open_with(2, fixture.cluster(2), older);
-        third.put("ready", "")?;
-        let unowned = db.lock("unowned", 600 * SECOND)?;
-        third.close()?;
-        let third = fixture.open(2);
-        third.snapshot()?;
-        fixture.env.sleep(SECOND);
-
+        let [db, other, third] = fixture.open_three();
+        let foreign = third.lock("foreign", 600 * SECOND)?;
         let _owned = db.lock("owned", 600 * SECOND)?;
         let plain = db.grant(600 * SECOND)?;
         db.put_with_lease("service", "up", plain.id())?;
         db.close()?;
         let db = fixture.open(0);
         assert!(db.try_lock("owned", SECOND)?.is_some());
-        assert!(db.try_lock("unowned", SECOND)?.is_none() && db.get("service")?.is_some());
+        assert!(db.try_lock("foreign", SECOND)?.is_none() && db.get("service")?.is_some());
 
-        for lease in [plain.id(), plain.id(), LeaseId(unowned.token()), LeaseId(u64::MAX)] {
+        for lease in [plain.id(), plain.id(), LeaseId(foreign.token()), LeaseId(u64::MAX)] {
             other.revoke(lease)?;
         }
         assert_eq!((db.get("service")?, kind(db.revoke(LeaseId(0)))), (None, ErrorKind::NotFound));
-        let lock = db.try_lock("unowned", SECOND)?.expect("it was revoked");
+        let lock = db.try_lock("foreign", SECOND)?.expect("it was revoked");
         other.revoke(lock.lease().id())?;
         assert!(lock.lease().ended().wait_timeout(SECOND / 2).is_some());
         Ok(())

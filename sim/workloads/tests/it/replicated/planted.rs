@@ -8,7 +8,6 @@ use super::{deadlines, said};
 use aidb::Result;
 use aidb_consensus::replicated::PLANTED_BUGS;
 use aidb_sim::Test;
-use aidb_workloads::case::Case;
 use aidb_workloads::profile::Profile;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -65,8 +64,6 @@ searches! {
     replicated_watch_skips_gap: in_profile(0, "wrong-change"),
     replicated_writes_under_later_lead: in_profile(27, "wrong-outcome"),
 
-    replicated_deadline_before_metadata: in_corpus("0170-deadline-is-set-before-the-metadata-loads"),
-    replicated_rejected_before_metadata: in_corpus("0171-first-ttl-is-put-before-the-metadata-loads"),
 
     repair_counts_empty_peer: in_scenario(0, disks::only_peer_is_behind, "all nodes are repaired"),
     repair_discards_last_copy: in_scenario(0, disks::all_nodes_corrupt, "a corrupt replica was deleted"),
@@ -94,13 +91,6 @@ fn in_profile(bug: &str, first_seed: u64, kind: &str) {
     };
     let seed = (first_seed..first_seed + SEEDS_MAX).find(finds_bug);
     println!("seed {} failed", seed.unwrap_or_else(|| panic!("no seed finds {bug} as {kind}")));
-}
-
-/// Asserts that a variant of the saved case `name` finds `bug`.
-fn in_corpus(bug: &str, name: &str) {
-    let case = Case::read(format!("{}/../../corpus/sim/{name}.simcase", env!("CARGO_MANIFEST_DIR")).as_ref()).unwrap();
-    assert_eq!(case.bites, [bug]);
-    assert!(case.biting_variant(SEEDS_MAX).is_some(), "no variant of {name} finds {bug}");
 }
 
 fn with_pauses(bug: &str, first_seed: u64, finding: &str) {

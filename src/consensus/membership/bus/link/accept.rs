@@ -8,16 +8,17 @@ use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf, join, split};
 
-use super::{KEEPALIVE_INTERVAL, Links, STATUS_BYTES_MAX, VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS, clock_ms};
-use crate::cluster::bus::format::{
+use super::{KEEPALIVE_INTERVAL, Links, STATUS_BYTES_MAX, clock_ms};
+use crate::cluster::frames::format::{
     FrameKind, PassedClient, Purpose, Start, Status, decode_published, decode_shard_published,
 };
-use crate::cluster::bus::gossip::format::Gossip;
-use crate::cluster::bus::request::format::Outcome;
+use crate::cluster::frames::gossip::format::Gossip;
+use crate::cluster::frames::request::format::Outcome;
 use crate::membership::bus::fragments::Reassembler;
 use crate::membership::bus::frame::{HELLO_TIME, read_frame, read_hello, write_frame};
 use crate::membership::bus::request::{read_request, serve_requests};
 use crate::membership::bus::transport::{Wire, broken};
+use crate::membership::bus::versions::{UNSUPPORTED_PEER, VERSION_MIN};
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 use aidb_engine::env::NodeId;
@@ -53,15 +54,13 @@ impl<P: Platform> Links<P> {
 
         // This reply tells the connecting node why it is refused.
         write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&peer_handshake, is_trusted).encode()).await?;
-        let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
+        let is_supported = greeting.speaks >= VERSION_MIN;
+        let is_too_old = is_trusted && is_supported && self.unmet_need(greeting.speaks).is_some();
         let too_old = if is_too_old { self.too_old(self.caller(&peer_handshake), greeting.speaks) } else { None };
 
         // A farewell stops its receiver, so never send one to a node in another cluster.
         let is_member = is_too_old && self.caller(&peer_handshake) != NodeId(0) && greeting.purpose == Purpose::Raft;
-        let farewell = self.farewell(&peer_handshake.hello).or(if is_member { too_old.clone() } else { None });
-        if let Some(why) = farewell
-            && greeting.speaks >= VERSION_WITH_REQUESTS
-        {
+        if let Some(why) = self.farewell(&peer_handshake.hello).or(if is_member { too_old.clone() } else { None }) {
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
         }
 
@@ -71,7 +70,7 @@ impl<P: Platform> Links<P> {
         }
 
         if greeting.purpose == Purpose::Request
-            && let Some(why) = too_old
+            && let Some(why) = if is_supported { too_old } else { Some(UNSUPPORTED_PEER.to_owned()) }
         {
             read_request::<P>(&mut reader).await?;
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why.clone()).encode()).await?;
@@ -115,32 +114,27 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Sends keep-alives, including this node's status if the peer supports it, until the peer is removed.
+    /// Sends this node's status as keep-alives, until the peer is removed.
     async fn send_keepalives(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
             // The peer is told the reason when it next connects.
             self.check_version(node, version)?;
+            if version == VERSION_MIN && self.peer(node).is_some_and(|peer| peer.is_unsupported.load(Ordering::Relaxed))
+            {
+                return Err(broken(UNSUPPORTED_PEER));
+            }
             if let Some(why) = self.members().farewell(node) {
-                if version >= VERSION_WITH_REQUESTS {
-                    write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
-                }
+                write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
                 return writer.flush().await;
             }
 
-            if version >= VERSION_WITH_REQUESTS {
-                let (status, gossip) = self.own.lock().clone();
-                let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
-                if version >= VERSION_WITH_GOSSIP {
-                    let start = Start(self.renewed.load(Ordering::Relaxed));
-                    Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
-                    self.own_vitals.lock().put(&mut body);
-                }
-                write_frame(writer, FrameKind::Status, &body).await?;
-            } else {
-                write_frame(writer, FrameKind::Raft, &[]).await?;
-            }
-
+            let (status, gossip) = self.own.lock().clone();
+            let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
+            let start = Start(self.renewed.load(Ordering::Relaxed));
+            Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
+            self.own_vitals.lock().put(&mut body);
+            write_frame(writer, FrameKind::Status, &body).await?;
             writer.flush().await?;
             // Send again when the state changes or the interval elapses, whichever comes first.
             let _ = timeout::<P, _>(KEEPALIVE_INTERVAL, changed).await;

@@ -194,12 +194,13 @@ impl S3Config {
 
 /// Validates an endpoint URL. Errors omit the URL, because it may contain a password.
 pub(super) fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
-    let rest = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
-    let plain = |rest: &str| !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
-    if !rest.is_some_and(plain) {
+    // What remains of a URL without a user, query or fragment is its origin and path.
+    let is_plain = |url: &url::Url| url.as_str() == url.origin().ascii_serialization() + url.path();
+    let url = url::Url::parse(endpoint).ok().filter(|url| ["http", "https"].contains(&url.scheme()) && is_plain(url));
+    let Some(url) = url else {
         return Err(Error::invalid_argument("endpoint: must be https://host[:port], without user, query or fragment"));
-    }
-    if !allow_http && endpoint.starts_with("http://") {
+    };
+    if !allow_http && url.scheme() == "http" {
         return Err(Error::invalid_argument("endpoint: http:// needs allow_http"));
     }
     Ok(())

@@ -110,11 +110,6 @@ impl S3ArchiveStorage {
         })
     }
 
-    /// Returns the attempt limit and initial retry delay for sending a request body.
-    fn retry_policy(&self) -> (u32, Duration) {
-        (self.config.attempts_max, self.config.backoff_min)
-    }
-
     /// Returns the client to use for puts, depending on whether the bucket requires checksums.
     fn store(&self) -> Arc<AmazonS3> {
         if self.requires_checksums.load(Ordering::Relaxed) { self.checksummed.clone() } else { self.plain.clone() }
@@ -199,14 +194,7 @@ impl S3ArchiveStorage {
     fn send_single(&self, location: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
         let store = self.store();
         let at = location.clone();
-        let send = move || {
-            let store = store.clone();
-            let at = at.clone();
-            let payload = payload.clone();
-            let mode = mode.clone();
-            async move { store.put_opts(&at, payload, mode.into()).await }
-        };
-        self.run(with_retries(self.retry_policy(), send)).map(drop)
+        self.run(async move { store.put_opts(&at, payload, mode.into()).await }).map(drop)
     }
 
     /// Performs a multipart upload. The outer error comes from the source.
@@ -272,14 +260,8 @@ impl S3ArchiveStorage {
             let at = location.clone();
             let upload = upload.to_string();
             let payload = PutPayload::from(Bytes::from(part));
-            let send = move || {
-                let store = store.clone();
-                let at = at.clone();
-                let upload = upload.clone();
-                let payload = payload.clone();
-                async move { store.put_part(&at, &upload, number, payload).await }
-            };
-            in_flight.push_back(self.runtime.start_task(with_retries(self.retry_policy(), send)));
+            let send = async move { store.put_part(&at, &upload, number, payload).await };
+            in_flight.push_back(self.runtime.start_task(send));
             if in_flight.len() == PARTS_IN_FLIGHT {
                 outcome = Ok(self.take_part(&mut in_flight, &mut parts));
             }
@@ -439,22 +421,6 @@ impl fmt::Debug for S3ArchiveStorage {
 /// Returns the part size for an object of this size, raising `wanted` if it would need too many parts.
 fn part_bytes(bytes: u64, wanted: u64) -> u64 {
     wanted.max(bytes.div_ceil(PARTS_MAX))
-}
-
-/// Retries an upload after a `RequestTimeout` response, which the client itself treats as permanent.
-async fn with_retries<T, F>((attempts_max, delay): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
-where
-    F: Future<Output = object_store::Result<T>>,
-{
-    let mut attempt = 1;
-    loop {
-        match send().await {
-            Err(error) if attempt < attempts_max && Failure::of(&error, None).refusal == Refusal::RequestTimeout => {}
-            done => return done,
-        }
-        tokio::time::sleep(delay * attempt).await;
-        attempt += 1;
-    }
 }
 
 /// Builds a client, which attaches a checksum to each put if `checksummed` is set.

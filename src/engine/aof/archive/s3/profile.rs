@@ -1,16 +1,14 @@
 //! Reads keys, region and endpoint from the files `~/.aws/credentials` and `~/.aws/config`.
 //!
-//! Called by [`credentials`](super::credentials) with the text of both files. The parser reads the sections `[name]` of
-//! the first file, and `[default]` and `[profile name]` of the second. Lines have the form `key = value`; comments
-//! begin with `#` or `;` at the start of a line or after a space. Indented lines belong to the key above them and are
-//! skipped, with one exception: the address of S3 in the section `[services name]` of a profile, which is `s3 =`, and
-//! below it `endpoint_url = ...`. Repeated sections are merged, and of a repeated key the last value is used. The
-//! credentials file has priority over the other.
+//! The profile `name` is the section `[name]` of the first file, and `[default]` or `[profile name]` of the second. The
+//! credentials file has priority. S3's address may be nested under `s3` in the profile's `[services name]` section.
 //!
 //! Some profiles describe how to obtain keys (roles, processes, single sign-on). These are not supported and cause an
 //! error, so that no other keys are used by mistake.
 
 use super::config::S3Keys;
+use configparser::ini::Ini;
+use std::collections::HashMap;
 use std::fmt;
 
 /// The settings from an AWS profile.
@@ -31,6 +29,8 @@ pub(super) struct Profile {
 pub(super) enum ProfileError {
     /// Neither file has a section with that name.
     Unknown,
+    /// One of the files is not in INI syntax.
+    Malformed { file: &'static str },
     /// One of the two keys is missing.
     Half { missing: &'static str },
     /// The profile obtains its keys in an unsupported way.
@@ -41,6 +41,7 @@ impl fmt::Display for ProfileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ProfileError::Unknown => f.write_str("is in neither file"),
+            ProfileError::Malformed { file } => write!(f, "cannot be read, because the {file} file is not valid INI"),
             ProfileError::Half { missing } => write!(f, "has no {missing}"),
             ProfileError::Indirect { by } => {
                 write!(
@@ -58,18 +59,15 @@ const INDIRECT: &[&str] =
 
 /// Reads profile `name`, merging its settings from both files.
 pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profile, ProfileError> {
-    let in_config = |section: &str| match section.strip_prefix("profile") {
-        Some(rest) if rest.starts_with([' ', '\t']) => rest.trim() == name,
-        _ => section == "default" && name == "default",
-    };
-    let mut lines = section_lines(config, in_config);
-    lines.extend(section_lines(credentials, |section| section == name));
-    let named = has_section(config, in_config) || has_section(credentials, |section| section == name);
-    if !named {
+    let credentials = Sections::parse(credentials).ok_or(ProfileError::Malformed { file: "credentials" })?;
+    let config = Sections::parse(config).ok_or(ProfileError::Malformed { file: "config" })?;
+    let bare = if name == "default" { config.get(name) } else { None };
+    let sections = [credentials.get(name), config.get(&format!("profile {name}")), bare];
+    if sections.iter().all(Option::is_none) {
         return Err(ProfileError::Unknown);
     }
 
-    let value = |key: &str| lines.iter().rev().find(|(k, v)| *k == key && !v.is_empty()).map(|(_, v)| v.to_string());
+    let value = |key: &str| sections.iter().find_map(|section| value_of((*section)?, key));
     let keys = match (value("aws_access_key_id"), value("aws_secret_access_key")) {
         (Some(id), Some(secret)) => Some(S3Keys::new(id, secret, value("aws_session_token"))),
         (None, None) => match INDIRECT.iter().find(|key| value(key).is_some()) {
@@ -81,69 +79,42 @@ pub(super) fn find(credentials: &str, config: &str, name: &str) -> Result<Profil
     };
 
     let services = value("services");
-    let is_services_section = |section: &str| match section.strip_prefix("services") {
-        Some(rest) if rest.starts_with([' ', '\t']) => Some(rest.trim()) == services.as_deref(),
-        _ => false,
-    };
-    let service_endpoint =
-        services.as_ref().and_then(|_| nested_value(config, is_services_section, "s3", "endpoint_url"));
+    let listed = services.as_ref().and_then(|name| config.get(&format!("services {name}")));
+    let service_endpoint = listed.and_then(|listed| {
+        let nested = Sections::parse(listed.get("s3")?.as_ref()?)?;
+        value_of(nested.get(NO_SECTION)?, "endpoint_url")
+    });
     let endpoint = value("endpoint_url_s3").or(service_endpoint).or_else(|| value("endpoint_url"));
-    let missing_services =
-        if services.is_some() && !has_section(config, is_services_section) { services.clone() } else { None };
+    let missing_services = if listed.is_none() { services } else { None };
     Ok(Profile { keys, region: value("region"), endpoint, missing_services })
 }
 
-/// Returns the name of the section that `line` opens.
-fn section_of(line: &str) -> Option<&str> {
-    let name = without_comment(line).strip_prefix('[')?.strip_suffix(']')?;
-    Some(name.trim())
-}
+/// The name under which the parser files the keys that precede all sections.
+const NO_SECTION: &str = "";
 
-fn has_section(text: &str, wanted: impl Fn(&str) -> bool) -> bool {
-    text.lines().filter_map(section_of).any(wanted)
-}
+type Section = HashMap<String, Option<String>>;
 
-/// Returns the key-value pairs from the matching sections, in file order.
-fn section_lines(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<(&str, &str)> {
-    let mut inside = false;
-    let mut found = Vec::new();
-    for line in text.lines() {
-        if let Some(name) = section_of(line) {
-            inside = wanted(name);
-        } else if inside
-            && !line.starts_with([' ', '\t', '#', ';'])
-            && let Some((key, value)) = line.split_once('=')
-        {
-            found.push((key.trim(), without_comment(value)));
-        }
+struct Sections(HashMap<String, Section>);
+
+impl Sections {
+    fn parse(text: &str) -> Option<Sections> {
+        let mut ini = Ini::new_cs();
+        ini.set_default_section(NO_SECTION);
+        ini.set_multiline(true);
+        // A secret may contain these characters.
+        ini.set_inline_comment_symbols(Some(&[]));
+        ini.read(text.trim_start_matches('\u{feff}').to_owned()).ok().map(Sections)
     }
-    found
-}
 
-/// Returns the value of `key` where it is nested under `parent` in a matching section.
-fn nested_value(text: &str, wanted: impl Fn(&str) -> bool, parent: &str, key: &str) -> Option<String> {
-    let mut inside = false;
-    let mut in_parent = false;
-    let mut found = None;
-    for line in text.lines() {
-        if let Some(name) = section_of(line) {
-            inside = wanted(name);
-            in_parent = false;
-        } else if inside && let Some((name, value)) = line.split_once('=') {
-            if !line.starts_with([' ', '\t']) {
-                in_parent = name.trim() == parent;
-            } else if in_parent && name.trim() == key {
-                found = Some(without_comment(value).to_string());
-            }
-        }
+    fn get(&self, name: &str) -> Option<&Section> {
+        let (_, section) = self.0.iter().find(|(known, _)| known.split_whitespace().eq(name.split_whitespace()))?;
+        Some(section)
     }
-    found.filter(|value| !value.is_empty())
 }
 
-/// Removes a comment and trims the rest.
-fn without_comment(text: &str) -> &str {
-    let comment = text.match_indices(['#', ';']).find(|(at, _)| *at == 0 || text[..*at].ends_with([' ', '\t']));
-    text[..comment.map_or(text.len(), |(at, _)| at)].trim()
+/// Returns the first word of a value, because a comment may follow it.
+fn value_of(section: &Section, key: &str) -> Option<String> {
+    section.get(key)?.as_ref()?.split_whitespace().next().map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -233,11 +204,9 @@ aws_secret_access_key = SK
     }
 
     #[test]
-    fn malformed_text_is_skipped() {
-        let odd = "no section = x\n[\n]\n[]\n[unclosed\n=\n[x]\n==\n = v\naws_access_key_id\n\u{feff}é=ü\r\n";
-        assert_eq!(find(odd, odd, "x"), Ok(Profile::default()));
-        assert_eq!(find(odd, odd, "unclosed"), Err(ProfileError::Unknown));
-        let windows = "[a]\r\naws_access_key_id = 1\r\naws_secret_access_key = 2\r\n";
+    fn files_are_read_as_saved_or_refused() {
+        assert_eq!(find("[unclosed\n", "", "x"), Err(ProfileError::Malformed { file: "credentials" }));
+        let windows = "\u{feff}[a]\r\naws_access_key_id = 1\r\naws_secret_access_key = 2\r\n";
         assert_eq!(find(windows, "", "a").unwrap().keys, Some(S3Keys::new("1", "2", None)));
     }
 }

@@ -20,7 +20,7 @@ use crate::command::db::format::{self, LAYOUT_KEY, Layout};
 use crate::command::db::{Databases, Db, Plan, State, names};
 use crate::command::model::format::{self as records, Header, Zone};
 use crate::command::store::{Position, Store};
-use crate::replication::position::POSITION_KEY;
+use crate::psync::position::POSITION_KEY;
 use crate::resp::Encoder;
 use aidb_engine::base::{Error, ErrorKind};
 use aidb_engine::env::Env;

@@ -12,7 +12,7 @@
 use super::elements::Elements;
 use super::overlay::BatchOverlay;
 use super::steps::StepBudget;
-use crate::command::db::replication::snapshot::SnapshotServices;
+use crate::command::db::propagation::snapshot::SnapshotServices;
 use crate::command::db::{Context, Ctx, Db, State, Use, damaged, records};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;

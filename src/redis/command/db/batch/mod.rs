@@ -52,7 +52,7 @@ use crate::command::model::slot::{SLOTS, slot};
 use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::command::store::ElementTrees;
 use crate::command::{CommandFn, Failure};
-use crate::replication::StreamPosition;
+use crate::psync::StreamPosition;
 use crate::resp::Encoder;
 use aidb_engine::env::Env;
 use aidb_engine::planted;
@@ -95,9 +95,9 @@ pub enum Executed {
     /// A blocking command found no data, and `out` holds its empty reply. The caller may instead remove the reply and
     /// [`wait`](Batch::wait).
     Empty(EmptyReply),
-    /// The command needs a lock that the batch does not hold. It has changed nothing and written no reply. The caller
-    /// commits or drops the batch, calls [`Plan::widen`], and runs the command again.
-    Unlocked,
+    /// The command has changed nothing and written no reply. The caller commits or drops the batch, gets what was
+    /// missing, for example with [`Plan::widen`], and runs the command again.
+    Stopped(Stopped),
 }
 
 impl<E: Env> Drop for Batch<'_, E> {
@@ -170,35 +170,15 @@ impl<'d, E: Env> Batch<'d, E> {
     ///
     /// # Panics
     /// The request is not in the plan, has too few arguments for `spec`, or there is no database `db`.
-    pub fn execute(&mut self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Executed {
-        match self.try_execute(db, run, spec, args, out) {
-            Ok(None) => Executed::Done,
-            Ok(Some(empty)) => Executed::Empty(empty),
-            Err(stopped) => {
-                self.plan.work.working_set.record(stopped);
-                Executed::Unlocked
-            }
-        }
-    }
-
-    /// Like [`execute`](Self::execute), but says why a command has to run again. Returns how to wait if a blocking
-    /// command has found no data.
     #[inline]
-    pub fn try_execute(
-        &mut self,
-        db: usize,
-        run: CommandFn,
-        spec: &Spec,
-        args: &[&[u8]],
-        out: &mut Encoder,
-    ) -> Result<Option<EmptyReply>, Stopped> {
+    pub fn execute(&mut self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Executed {
         let start = out.len();
         self.begin_command();
         if self.is_limited {
             if !self.admits(spec, args) {
                 self.databases.reached("cmd.out_of_memory");
                 out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
-                return Ok(None);
+                return Executed::Done;
             }
             self.charge_memory(args);
         }
@@ -223,7 +203,7 @@ impl<'d, E: Env> Batch<'d, E> {
             self.plan.locks.raise(Scope::Keys);
         }
 
-        let mut outcome = None;
+        let mut outcome = Executed::Done;
         if let Err(failure) = result {
             self.block_options = std::mem::take(&mut self.plan.work.output.block_options);
             self.retry_ms = self.plan.work.output.retry_ms;
@@ -238,12 +218,12 @@ impl<'d, E: Env> Batch<'d, E> {
             match failure {
                 Failure::Empty(empty) => {
                     empty.reply(out);
-                    outcome = Some(empty);
+                    outcome = Executed::Empty(empty);
                 }
                 _ if let Some(stopped) = failure.stopped() => {
                     self.databases.reached("cmd.lacked_lock");
                     self.plan.work.output.called.clear();
-                    return Err(stopped);
+                    return Executed::Stopped(stopped);
                 }
                 failure => out.error(failure.text().as_bytes()),
             }
@@ -254,7 +234,7 @@ impl<'d, E: Env> Batch<'d, E> {
             self.plan.work.output.replies.push((start, out.len()));
         }
         self.databases.observe(|| Observed::Ran(self.ran(db, args, &out.bytes()[start..], out.protocol)));
-        Ok(outcome)
+        outcome
     }
 
     /// Takes the calls made by the last command.

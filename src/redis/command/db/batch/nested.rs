@@ -20,14 +20,8 @@ impl Ctx<'_> {
     ///
     /// # Errors
     /// If the nested command fails, its changes are rolled back and its error is returned. The caller must propagate
-    /// [`Failure::Unlocked`] unchanged.
+    /// any failure that has [stopped](Failure::stopped) the command.
     pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-        self.try_call(run, spec, args, out).map_err(|failure| self.work.working_set.to_unlocked(failure))
-    }
-
-    /// Like [`call`](Self::call), but the caller must propagate any failure that has [stopped](Failure::stopped) the
-    /// command.
-    pub fn try_call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         admit_call(self, spec)?;
 
         let reply_start = out.len();

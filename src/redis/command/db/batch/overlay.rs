@@ -21,7 +21,7 @@ use crate::command::Failure;
 use crate::command::db::format::Layout;
 use crate::command::db::locks::locking::LockSet;
 use crate::command::db::locks::planned::PlannedKeys;
-use crate::command::db::replication::logged::Logged;
+use crate::command::db::propagation::logged::Logged;
 use crate::command::db::upkeep::collection_cache::BatchCompanions;
 use crate::command::model::format::Header;
 use crate::command::store::ElementTrees;

@@ -38,6 +38,10 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
         &Upkeep::PLAIN
     }
+    /// Returns whether the batch's changes will reach the store.
+    fn keeps_writes(&self) -> bool {
+        true
+    }
     /// Returns the releases and nodes that must be able to read the data.
     fn readers(&self) -> Readers {
         Readers::default()

@@ -63,9 +63,6 @@ impl WorkingSet {
         self.is_forced = false;
         self.other_bytes = 0;
         self.settled_bytes = 0;
-        if let Some(memory) = &self.memory {
-            memory.set_shortage(0);
-        }
     }
 
     /// Starts a command.
@@ -184,20 +181,6 @@ impl WorkingSet {
             memory.make_room(bytes);
         }
     }
-
-    /// Stores a shortage where callers of the released API look for it after an `Unlocked` result.
-    pub(super) fn record(&self, stopped: Stopped) {
-        if let (Stopped::Memory { needed }, Some(memory)) = (stopped, &self.memory) {
-            memory.set_shortage(needed);
-        }
-    }
-
-    /// Converts a shortage to the failure that the released API reports it as.
-    pub(super) fn to_unlocked(&self, failure: Failure) -> Failure {
-        let Some(stopped) = failure.stopped() else { return failure };
-        self.record(stopped);
-        Failure::Unlocked
-    }
 }
 
 impl BatchOverlay {
@@ -231,12 +214,7 @@ impl Ctx<'_> {
     /// Changes the memory reserved for the running script from `before` to `now` bytes.
     ///
     /// # Errors
-    /// Returns [`Failure::Unlocked`] if the pool is short of memory. The script must end with that failure.
-    pub fn resize_script_memory(&mut self, before: usize, now: usize) -> Outcome {
-        self.reserve_script_memory(before, now).map_err(|failure| self.work.working_set.to_unlocked(failure))
-    }
-
-    /// Like [`resize_script_memory`](Self::resize_script_memory), but fails with [`Stopped::Memory`].
+    /// Fails with [`Stopped::Memory`] if the pool is short of memory. The script must end with that failure.
     pub fn reserve_script_memory(&mut self, before: usize, now: usize) -> Outcome {
         let set = &mut self.work.working_set;
         set.other_bytes = set.other_bytes + now - before;
@@ -258,8 +236,7 @@ impl<E: Env> Batch<'_, E> {
 }
 
 impl Plan {
-    /// Creates a plan whose batches are charged to `memory`, with `copies` of each change. After
-    /// [`Executed::Unlocked`](super::Executed::Unlocked), the caller must check [`lacks_memory`](Self::lacks_memory).
+    /// Creates a plan whose batches are charged to `memory`, with `copies` of each change.
     pub fn charged_to(memory: Arc<RequestMemory>, copies: usize) -> Plan {
         let mut plan = Plan::new();
         plan.work.working_set = WorkingSet { memory: Some(memory), copies, ..WorkingSet::default() };
@@ -270,12 +247,6 @@ impl Plan {
     #[inline]
     pub fn set_copies(&mut self, copies: usize) {
         self.work.working_set.copies = copies;
-    }
-
-    /// Returns whether the last command was rolled back because the pool is short of memory.
-    pub fn lacks_memory(&self) -> bool {
-        let set = &self.work.working_set;
-        !set.is_forced && set.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }
 
     /// Returns the size of the last batch's changes, which the plan keeps until its next batch.

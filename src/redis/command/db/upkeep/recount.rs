@@ -1,12 +1,12 @@
 //! [`recount`]: rebuilds the stored key counts after an engine repair has lost records or counts.
 
 use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
-use crate::command::db::replication::stream_records::stream_history;
+use crate::command::db::propagation::stream_records::stream_history;
 use crate::command::db::{names, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
-use crate::replication::position::HISTORY_KEY;
-use crate::replication::{History, ReplicationId};
+use crate::psync::position::HISTORY_KEY;
+use crate::psync::{History, ReplicationId};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::WriteBatch;
 

@@ -9,8 +9,8 @@ use crate::command::replica::{AnnouncedCopy, StreamApplier, Target, go_on, load_
 use crate::persistence::append_only::Replay;
 use crate::persistence::append_only::format::put_command;
 use crate::persistence::rdb::put_about;
-use crate::replication::psync::SnapshotEnd;
-use crate::replication::{History, ReplicationId};
+use crate::psync::handshake::SnapshotEnd;
+use crate::psync::{History, ReplicationId};
 
 const EMPTY_A_DOCUMENT: &str = r#"JSON.SET cart $ {"tea":1};JSON.DEL cart $.tea"#;
 /// An encoded Redis 8 array named `cells`, with a cursor, a short string and an integer.

@@ -13,7 +13,7 @@ use crate::command::types::transfer::import_bytes_max;
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
 use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
-use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::psync::{History, ReplicationId, StreamPosition};
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
 use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, memory_limit};

@@ -29,8 +29,6 @@ pub(in crate::command) use payload::COMMANDS;
 pub use payload::payload_of;
 pub(crate) use save::save_to_sink;
 pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};
-pub use save::{
-    Saved, SnapshotParts, save, save_for_replica, save_for_replica_as, save_front, save_parts, save_parts_as,
-};
+pub use save::{Saved, SnapshotParts, save, save_for_replica, save_front};
 
 use crate::command::types::transfer::{Receiver, ValueBuilder, export};

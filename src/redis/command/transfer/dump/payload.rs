@@ -38,7 +38,7 @@ struct Payload {
 
 impl Receiver for Payload {
     fn begin(&mut self, shape: Shape) {
-        self.body = Some(rdb::Body::of_payload_as(&mut self.out, shape, self.compresses));
+        self.body = Some(rdb::Body::of_payload(&mut self.out, shape, self.compresses));
     }
 
     fn field(&mut self, field: Field<'_>) -> Result<()> {

@@ -7,7 +7,7 @@ use crate::persistence::rdb::format::{VALKEY_VERSION, VERSION, VERSION_CHECKED, 
 use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_database, put_library};
 use crate::persistence::value::{KeyUse, Piece, Shape};
-use crate::replication::{ReplicationId, StreamPosition};
+use crate::psync::{ReplicationId, StreamPosition};
 use aidb_engine::base::Result;
 use aidb_engine::env::Env;
 use std::path::Path;
@@ -53,36 +53,15 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 }
 
-/// Writes `snapshot` to the file at `path`, whose directory must exist. Periodically calls `progress` with the number
-/// of keys written, and aborts if it returns an error.
+/// Writes the keys of `snapshots` to the file at `path`, whose directory must exist. Periodically calls `progress` with
+/// the number of keys written, and aborts if it returns an error.
 ///
 /// # Durability
 /// The file survives a power loss once this returns. Until then, `path` is the old file or does not exist.
 ///
 /// # Errors
 /// Returns any error from the store, the file system or `progress`.
-pub fn save<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, progress: Progress<'_>) -> Result<Saved> {
-    save_parts(env, std::slice::from_ref(snapshot), path, progress)
-}
-
-/// Like [`save`], for databases whose keys are spread across several `snapshots`.
-///
-/// # Errors
-/// Same as [`save`].
-pub fn save_parts<E: Env>(
-    env: &E,
-    snapshots: &[DatabaseSnapshot],
-    path: &Path,
-    progress: Progress<'_>,
-) -> Result<Saved> {
-    save_parts_as(env, snapshots, path, SaveOptions::default(), progress)
-}
-
-/// Like [`save_parts`], with custom options.
-///
-/// # Errors
-/// Same as [`save`].
-pub fn save_parts_as<E: Env>(
+pub fn save<E: Env>(
     env: &E,
     snapshots: &[DatabaseSnapshot],
     path: &Path,
@@ -147,7 +126,7 @@ pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions,
     Ok((saver.out, keys))
 }
 
-/// Like [`save_parts_as`], but includes keys from other processes. All keys are in database 0.
+/// Like [`save`], but includes keys from other processes. All keys are in database 0.
 ///
 /// # Errors
 /// Same as [`save`]. Also fails if any `remote` source does.
@@ -242,25 +221,11 @@ pub struct SnapshotParts {
 }
 
 /// Streams a snapshot to `sink`, including its position in replication stream `id`, and returns its length. The output
-/// is deterministic.
+/// is deterministic. If the replica `is_valkey` (version 9 or later), field expiry uses Valkey's encoding.
 ///
 /// # Errors
 /// Returns any error from the store or `sink`.
 pub fn save_for_replica<E: Env>(
-    snapshot: &DatabaseSnapshot,
-    parts: SnapshotParts,
-    position: (ReplicationId, StreamPosition),
-    created_seconds: u64,
-    sink: Sink,
-) -> Result<u64> {
-    save_for_replica_as::<E>(snapshot, parts, false, position, created_seconds, sink)
-}
-
-/// Like [`save_for_replica`]. If the replica `is_valkey` (version 9 or later), field expiry uses Valkey's encoding.
-///
-/// # Errors
-/// Same as [`save_for_replica`].
-pub fn save_for_replica_as<E: Env>(
     snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,
     is_valkey: bool,
@@ -287,7 +252,7 @@ pub fn save_for_replica_as<E: Env>(
 /// Creates the file for `snapshots`, which all come from the same engine.
 fn create_file<E: Env>(env: &E, snapshots: &[DatabaseSnapshot], path: &Path, version: u16) -> Result<Saver<E>> {
     let guard = snapshots.first().map(|snapshot| snapshot.export_guard.clone());
-    Saver::create_guarded(env, path, version, guard.unwrap_or_default())
+    Saver::create(env, path, version, guard.unwrap_or_default())
 }
 
 fn version(snapshots: &[DatabaseSnapshot], base_version: u16) -> Result<u16> {

@@ -94,7 +94,7 @@ impl Client {
 
     fn save(&self, path: &Path) -> super::Saved {
         let snapshot = self.0.freeze(NOW.now_ms).expect("freezes");
-        save(&StdEnv, &snapshot, path, &mut |_| Ok(())).expect("saved")
+        save(&StdEnv, &[snapshot], path, Default::default(), &mut |_| Ok(())).expect("saved")
     }
 
     fn load(&self, path: &Path) -> aidb_engine::base::Result<super::Loaded> {
@@ -139,7 +139,7 @@ fn a_snapshot_excludes_later_writes() {
     let snapshot = client.0.freeze(NOW.now_ms).unwrap();
     client.run(0, "flushall");
     client.run(0, "set string3 new");
-    save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).unwrap();
+    save(&StdEnv, &[snapshot], &path, Default::default(), &mut |_| Ok(())).unwrap();
     client.load(&path).unwrap();
     assert_eq!(client.contents(), expected);
     client.check();

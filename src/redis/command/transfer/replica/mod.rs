@@ -25,7 +25,7 @@ pub use apply::{Applied, StreamApplier};
 pub use copy::{AnnouncedCopy, LoadedCopy, load_copy};
 
 use crate::command::Databases;
-use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::psync::{History, ReplicationId, StreamPosition};
 use aidb_engine::base::Result;
 use aidb_engine::env::Env;
 

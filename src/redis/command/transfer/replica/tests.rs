@@ -238,7 +238,7 @@ fn a_stream_continues_only_if_it_has_every_write() {
         let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
         let elect = |current: ClusterTerm| {
             let databases = Databases::<StdEnv>::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
-            databases.stream_in_cluster(crate::command::db::replication::cluster_stream::ClusterStream {
+            databases.stream_in_cluster(crate::command::db::propagation::cluster_stream::ClusterStream {
                 current_term: Box::new(move || current),
                 last_write_term: Box::new(move || last_write_term),
                 new_id: || NEXT_ID,

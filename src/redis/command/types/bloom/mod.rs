@@ -19,7 +19,7 @@ use crate::command::db::Upkeep;
 use crate::command::db::features::Feature;
 use crate::command::model::format::Kind;
 
-const FEATURE: Feature = Feature::new("bloom", 7);
+const FEATURE: Feature = Feature::new("bloom", aidb_engine::Release::V0_1_1);
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Bloom,

@@ -9,13 +9,11 @@ use super::rope::STEP_BYTES;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, expected, nearest, no_path_to};
-use crate::command::db::features::admit_logged_form;
 use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::base::release::Release;
 use aidb_engine::planted;
 use std::cmp::Reverse;
 
@@ -122,7 +120,6 @@ fn reply(path: Path<'_>, results: &[EditResult], expected_type: &str, out: &mut 
 }
 
 fn numpowby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    admit_logged_form(ctx, "JSON.NUMPOWBY", Release::V0_2_0)?;
     compute(ctx, args, |base, exponent| base.checked_pow(exponent.try_into().ok()?), f64::powf, out)
 }
 

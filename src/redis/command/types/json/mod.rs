@@ -47,7 +47,7 @@ use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
 use crate::command::{Ctx, Failure};
 
-const FEATURE: Feature = Feature::new("json", 7);
+const FEATURE: Feature = Feature::new("json", aidb_engine::Release::V0_1_1);
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Json,

@@ -11,9 +11,7 @@
 use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
 use super::{text, token};
-use crate::command::db::features::admit_logged_form;
 use crate::command::{Ctx, Failure};
-use aidb_engine::base::release::Release;
 use std::str::Chars;
 
 const BYTES_MAX: usize = 64 << 10;
@@ -146,18 +144,9 @@ impl<'a> Path<'a> {
             nesting_max,
             pattern_count: 0,
             absolute: Vec::new(),
-            newer_syntax: None,
-            has_json_escape: false,
             has_arithmetic: false,
         };
         let segments = parser.segments(Vec::new());
-        if let Some(syntax) = parser.newer_syntax {
-            admit_logged_form(ctx, syntax, Release::V0_2_0)?;
-        }
-        if parser.has_json_escape {
-            admit_logged_form(ctx, "an escape sequence in a JSON path", Release::V0_3_0)?;
-        }
-
         match segments {
             Some(segments) if parser.rest.is_empty() => Ok(ParsedPath { segments, absolute: parser.absolute }),
             _ if parser.has_arithmetic => Err(Failure::Text(
@@ -227,10 +216,6 @@ struct Parser<'a> {
     /// Number of regular expressions parsed so far.
     pattern_count: usize,
     absolute: Vec<Vec<PathSegment>>,
-    /// Syntax in the path that release 0.1.1 cannot parse.
-    newer_syntax: Option<&'static str>,
-    /// Whether a string has an escape that release 0.2.0 cannot parse.
-    has_json_escape: bool,
     /// Whether parsing stopped at arithmetic such as `@.a+@.b`.
     has_arithmetic: bool,
 }
@@ -263,10 +248,7 @@ impl<'a> Parser<'a> {
             match chars.next()? {
                 '\\' => match chars.next()? {
                     ch if ch == quote || ch == '\\' => text.push(ch),
-                    ch => {
-                        text.push(unescape(ch, &mut chars)?);
-                        self.has_json_escape = true;
-                    }
+                    ch => text.push(unescape(ch, &mut chars)?),
                 },
                 ch if ch == quote => break,
                 ch => text.push(ch),
@@ -296,7 +278,6 @@ impl<'a> Parser<'a> {
     fn inner_segments(&mut self) -> Option<Vec<PathSegment>> {
         let mut segments = Vec::new();
         if self.rest.starts_with(|ch: char| ch == '*' || !ch.is_whitespace() && is_bare_name_char(ch)) {
-            self.newer_syntax = Some("a name without a dot in a filter");
             segments.push(PathSegment { descends: false, selectors: vec![self.bare_selector()?] });
         }
         self.segments(segments)
@@ -310,12 +291,7 @@ impl<'a> Parser<'a> {
                 self.has_arithmetic = true;
                 None
             }
-            name => {
-                if name.contains('~') {
-                    self.newer_syntax = Some("a bare name with ~");
-                }
-                Some(name_selector(name))
-            }
+            name => Some(name_selector(name)),
         }
     }
 

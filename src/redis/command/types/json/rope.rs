@@ -19,7 +19,6 @@ use super::sizes::PartSizes;
 use super::stored::{self, Parts, StoredText, malformed};
 use super::text;
 use crate::command::db::Use;
-use crate::command::db::features::Feature;
 use crate::command::{Ctx, Failure, Outcome};
 use aidb_engine::lsm::Value;
 use aidb_engine::planted;
@@ -478,7 +477,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     /// Returns the writes that store the changed text.
     pub(super) fn finish(mut self) -> Result<Rewrite, Failure> {
         // This threshold is lower than for a new document, so that documents do not flip between formats.
-        let stays_in_leaves = self.bytes > self.sizes.leaf_bytes && Feature::JSON_LEAVES.is_usable(self.ctx);
+        let stays_in_leaves = self.bytes > self.sizes.leaf_bytes;
         let mut parts = match self.parts {
             Some(parts) if stays_in_leaves && parts.numbers < ELEMENT_NUMBERS_MAX => parts,
             _ => {

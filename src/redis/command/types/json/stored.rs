@@ -229,7 +229,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
 
     let sizes = PartSizes::of(ctx);
-    if text.len() <= sizes.record_bytes_max() || !Feature::JSON_LEAVES.is_usable(ctx) {
+    if text.len() <= sizes.record_bytes_max() {
         // Every value takes at least one byte, so shorter text cannot exceed the value limit.
         if text.len() >= text::VALUES_MAX {
             text::check_size(text.len(), 1 + Link::to_leaf(0, text).summary.values)?;

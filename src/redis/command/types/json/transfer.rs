@@ -14,7 +14,6 @@ use super::incremental::IncrementalParser;
 use super::stored::{Parts, StoredText};
 use super::{cbor, stored, text, token};
 use crate::command::db::Use;
-use crate::command::db::features::Feature;
 use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, NewImporter, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
@@ -159,7 +158,7 @@ impl Importer for StringImporter {
         }
 
         ctx.reserve(Use::Scratch, 3 * self.bytes.len())?;
-        if self.parts.is_some() || self.content != Content::Cbor && Feature::JSON_LEAVES.is_usable(ctx) {
+        if self.parts.is_some() || self.content != Content::Cbor {
             self.put_chunk(ctx, key)?;
         }
         self.leftover_bytes = self.bytes.len();

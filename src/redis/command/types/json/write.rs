@@ -7,14 +7,12 @@ use super::rope::STEP_BYTES;
 use super::text::{self, Compact};
 use super::token::{self, Number};
 use super::{NO_KEY, stored, wrong_arity};
-use crate::command::db::features::admit_logged_form;
 use crate::command::model::data_errors;
 use crate::command::registry::tags::{REENCODES, tagged};
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 use aidb_engine::base::hash::Map;
-use aidb_engine::base::release::Release;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -231,9 +229,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             (b"xx", Mode::Replace) => mode = Mode::OnlyExisting,
             // `FPHA` lets Redis store floats at reduced precision. We accept it but keep full precision.
             (b"fpha", _) if matches!(options.next().as_deref(), Some(b"bf16" | b"fp16" | b"fp32" | b"fp64")) => {}
-            (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {
-                admit_logged_form(ctx, "FORMAT", Release::V0_2_0)?
-            }
+            (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {}
             _ => return Err(Failure::SYNTAX),
         }
     }
@@ -244,9 +240,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn merge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match &args[4..] {
         [] => {}
-        [option, format] if option.eq_ignore_ascii_case(b"format") && is_text_format(format) => {
-            admit_logged_form(ctx, "FORMAT", Release::V0_2_0)?
-        }
+        [option, format] if option.eq_ignore_ascii_case(b"format") && is_text_format(format) => {}
         _ => return Err(Failure::SYNTAX),
     }
     reply_ok_or_null(put(ctx, args[1], args[2], args[3], Mode::Merge)?, out);

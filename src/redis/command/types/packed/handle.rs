@@ -285,8 +285,7 @@ impl PackedItems {
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
         let is_small_change = changed_bytes <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);
-        planted!(ctx, "cmd_patches_skip_gate" => return is_long && is_small_change);
-        is_long && is_small_change && Feature::EDITED_COLLECTIONS.is_usable(ctx)
+        is_long && is_small_change && ctx.keeps_writes()
     }
 
     /// Saves the collection at `key`. The collection must not be empty.
@@ -305,8 +304,7 @@ impl PackedItems {
         // Every item takes at least one byte, so a short payload cannot exceed the limit and need not be counted.
         let extra_items = extra_items_per_member(&header);
         let may_need_count = self.bytes.len() > ITEMS_MAX * (1 + extra_items);
-        if !may_need_count || self.len(extra_items)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx)
-        {
+        if !may_need_count || self.len(extra_items)? <= ITEMS_MAX as u64 {
             return ctx.put_changed_record(key, header, &[], self.bytes);
         }
 
@@ -329,9 +327,6 @@ impl PackedItems {
 
 /// Stores a large `payload` in the detached encoding, so that later header changes do not rewrite the items.
 pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: Vec<u8>) -> Outcome {
-    if !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
-        return ctx.put_record(key, header, &[&payload]);
-    }
     PackedItems::from_payload(payload.into()).detach(ctx, key, header)
 }
 

@@ -11,7 +11,6 @@ use super::chunks::{Chunks, OnPart, Text};
 use super::format::{CHUNK_BYTES, PATCH_HEADER_BYTES, WHOLE_BYTES_MAX};
 use super::patches::PATCH_BYTES_MAX;
 use super::stored::put_detached;
-use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload};
 use crate::command::model::format::{Encoding, Header};
 use crate::command::{Failure, Outcome};
@@ -225,10 +224,8 @@ impl<'k> Body<'k> {
     pub(in crate::command) fn save_as(mut self, ctx: &mut Ctx<'_>, new: &[u8]) -> Outcome {
         let header = Header::string(Encoding::Raw, self.expiry());
         // Shorter values, such as sparse HyperLogLogs, change their length too often to leave their record.
-        let may_patch = new.len() > CHUNK_BYTES
-            && self.len() == new.len() as u64
-            && ctx.tuning().is_worth_detaching(new.len())
-            && Feature::PATCHED_STRINGS.is_usable(ctx);
+        let may_patch =
+            new.len() > CHUNK_BYTES && self.len() == new.len() as u64 && ctx.tuning().is_worth_detaching(new.len());
         if !may_patch {
             return ctx.put(self.key, header, &[new]);
         }

@@ -275,7 +275,7 @@ impl Chunks {
         if bytes.is_empty() {
             return Ok(());
         }
-        if bytes.len() > PATCH_BYTES_MAX || ctx.is_in_place() || !Feature::PATCHED_STRINGS.is_usable(ctx) {
+        if bytes.len() > PATCH_BYTES_MAX || ctx.is_in_place() {
             return self.write_through(ctx, at, bytes);
         }
 
@@ -324,7 +324,7 @@ impl Chunks {
 
     /// Splits any wide chunks before an edit that ends at `end`, unless the string can stay detached.
     fn prepare_edit(&mut self, ctx: &mut Ctx<'_>, end: u64) -> Outcome {
-        if self.is_detached() && end <= WHOLE_BYTES_MAX as u64 && Feature::PATCHED_STRINGS.is_usable(ctx) {
+        if self.is_detached() && end <= WHOLE_BYTES_MAX as u64 {
             self.require_feature(ctx)
         } else {
             self.split_wide_chunks(ctx)

@@ -53,7 +53,7 @@ impl<'k> ChunkWriter<'k> {
         // A detached string is always one wide chunk.
         let wide_bytes_max =
             ctx.tuning().internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
-        let layout = if len as u64 <= wide_bytes_max && Feature::WIDE_PIECES.is_usable(ctx) {
+        let layout = if len as u64 <= wide_bytes_max {
             Feature::WIDE_PIECES.require(ctx)?;
             ChunkLayout::Wide
         } else {
@@ -97,10 +97,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcom
 
 /// Stores a value outside its record if that pays off, so that patches and header changes do not rewrite it.
 pub(in crate::command) fn put_detached(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: &[u8]) -> Outcome {
-    if bytes.len() > WHOLE_BYTES_MAX
-        || !ctx.tuning().is_worth_detaching(bytes.len())
-        || !Feature::PATCHED_STRINGS.is_usable(ctx)
-    {
+    if bytes.len() > WHOLE_BYTES_MAX || !ctx.tuning().is_worth_detaching(bytes.len()) {
         return put(ctx, key, header, &[bytes]);
     }
     Feature::PATCHED_STRINGS.require(ctx)?;
@@ -114,7 +111,7 @@ fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> O
         && header.encoding != Encoding::Raw
         && bytes.len() > DETACH_BYTES_MIN
         && LongDouble::parse(&bytes).is_none();
-    if !is_opaque || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
+    if !is_opaque {
         return put_detached(ctx, key, header, &bytes);
     }
 

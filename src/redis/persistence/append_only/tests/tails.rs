@@ -20,7 +20,7 @@ fn log_of(increments: &[&[u8]]) -> TempDir {
 fn load_with_limit(dir: &TempDir, allow_torn: bool, limit: u64) -> Result<Loaded> {
     let paths = paths(dir.path());
     let policy = TailPolicy { allow_torn, corrupt_bytes_limit: Some(limit) };
-    Files::find(&StdEnv, &paths)?.load_with(&StdEnv, &paths, policy, &mut StringStore::default())
+    Files::find(&StdEnv, &paths)?.load(&StdEnv, &paths, policy, &mut StringStore::default())
 }
 
 #[test]

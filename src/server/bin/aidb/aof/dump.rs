@@ -90,7 +90,7 @@ fn format_header(header: &SegmentHeader) -> String {
     format!(
         "# segment {}, version {}, log {}, epoch {}, from lsn {}, id {}, {}, {key}\n# offset\tlsn\tkind\trecords\tid\ttime\tdurable\ttag\tbytes",
         header.segment_no,
-        header.version_number(),
+        header.version as u8,
         hex::encode(header.log_id),
         header.epoch,
         header.base_lsn,

@@ -122,9 +122,9 @@ fn read_entries(
     let mut expected = 0u64;
     let mut is_empty = true;
     input.rewind().map_err(error_text)?;
-    json::read_objects(input, &mut |object| {
+    json::read_values(input, &mut |object| {
         is_empty = false;
-        let mut fields = Fields::new(object);
+        let mut fields = Fields::new(object)?;
         let Some(Header { formats: header, entries }) = read_header(&mut fields)? else {
             expected = expected.saturating_sub(1);
             return visit(lines.as_ref().ok_or_else(no_header)?.read(fields)?);

@@ -1,7 +1,10 @@
-//! Splits JSON into the text of its parts. Parsing it into values would round numbers and reorder fields.
+//! Reads JSON as the text of its parts. Parsing it into values would round numbers and reorder fields.
 
-use serde::de::IgnoredAny;
-use std::io::BufRead;
+use serde::de::{Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+use std::cell::Cell;
+use std::fmt;
+use std::io::{self, BufRead, Read};
 
 pub(super) fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
@@ -11,114 +14,107 @@ pub(super) fn unquote(json: &str) -> Option<String> {
     serde_json::from_str(json).ok()
 }
 
-pub(super) fn validate(json: &str) -> Result<(), String> {
-    serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(|error| {
-        let message = error.to_string();
-        format!("invalid JSON: {}", message.replace(" line 1 ", " "))
-    })
+pub(super) fn is_valid(json: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(json).is_ok()
 }
 
-/// Returns the elements of a valid array, or the names and values of an object in turn, if `json` starts with `opening`.
-pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
-    let inner = json.strip_prefix(opening)?.strip_suffix([']', '}'])?;
-    let mut parts = Vec::new();
-    let mut nesting = Nesting::default();
-    let mut start = 0;
-    for (at, byte) in inner.bytes().enumerate() {
-        nesting.feed(byte);
-        if nesting.depth == 0 && !nesting.in_string && matches!(byte, b',' | b':') {
-            parts.push(inner[start..at].trim());
-            start = at + 1;
-        }
+/// Returns the elements of an array.
+pub(super) fn elements(json: &str) -> Option<Vec<&str>> {
+    let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+    Some(elements.into_iter().map(RawValue::get).collect())
+}
+
+/// Returns the fields of an object, including repeated ones.
+pub(super) fn fields(json: &str) -> Option<Vec<(String, &str)>> {
+    serde_json::Deserializer::from_str(json).deserialize_map(FieldList).ok()
+}
+
+struct FieldList;
+
+impl<'j> Visitor<'j> for FieldList {
+    type Value = Vec<(String, &'j str)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
     }
-    parts.extend(Some(inner[start..].trim()).filter(|last| !last.is_empty()));
-    Some(parts)
-}
 
-#[derive(Default)]
-struct Nesting {
-    depth: usize,
-    in_string: bool,
-    is_escaped: bool,
-}
-
-impl Nesting {
-    fn feed(&mut self, byte: u8) {
-        match byte {
-            _ if self.is_escaped => self.is_escaped = false,
-            b'"' => self.in_string = !self.in_string,
-            _ if self.in_string => self.is_escaped = byte == b'\\',
-            b'[' | b'{' => self.depth += 1,
-            b']' | b'}' => self.depth = self.depth.saturating_sub(1),
-            _ => {}
+    fn visit_map<A: MapAccess<'j>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = Vec::new();
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            fields.push((name, value.get()));
         }
+        Ok(fields)
     }
 }
 
-/// Calls `visit` with each object of `input`, whether they are lines, indented, or in an array. Errors name the line.
-pub(super) fn read_objects(
+/// Calls `visit` with each value of `input`, whether they are lines, indented, or in an array. Errors name the line.
+pub(super) fn read_values(
     input: &mut dyn BufRead,
     visit: &mut dyn FnMut(&str) -> Result<(), String>,
 ) -> Result<(), String> {
-    let mut reader = ObjectReader::default();
-    let mut line = Vec::new();
-    for number in 1.. {
-        line.clear();
-        if input.read_until(b'\n', &mut line).map_err(super::error_text)? == 0 {
-            break;
+    let start = input.fill_buf().map_err(super::error_text)?;
+    let text = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start);
+    let is_array = text.trim_ascii_start().starts_with(b"[");
+    let skipped = start.len() - text.len();
+    input.consume(skipped);
+
+    let line = Cell::new(1);
+    let mut rejection = None;
+    let mut accept = |value: &RawValue| {
+        // Indentation would otherwise be stored with the value. No string can span lines.
+        let lines = value.get().split(['\n', '\r']).map(str::trim_ascii);
+        let first_line = || line.get() - value.get().matches('\n').count();
+        rejection = visit(&String::from_iter(lines)).err().map(|why| format!("line {}: {why}", first_line()));
+        rejection.is_none()
+    };
+    let mut json = serde_json::Deserializer::from_reader(LineCounter { input, line: &line });
+    let read = if is_array {
+        json.deserialize_seq(EachElement(&mut accept)).and_then(|()| json.end())
+    } else {
+        let mut values = json.into_iter::<Box<RawValue>>();
+        values.find(|value| !value.as_ref().is_ok_and(|value| accept(value))).transpose().map(drop)
+    };
+
+    match (rejection, read) {
+        (Some(why), _) => Err(why),
+        (None, Ok(())) => Ok(()),
+        (None, Err(error)) if error.is_io() => Err(error.to_string()),
+        (None, Err(error)) if error.is_eof() => {
+            Err(format!("line {}: a closing bracket is missing, or the file is truncated", error.line()))
         }
-        for &byte in line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line) {
-            reader.feed(byte, number, visit).map_err(|error| format!("line {}: {error}", reader.first_line))?;
-        }
+        (None, Err(error)) => Err(format!("line {}: invalid JSON in UTF-8: {error}", error.line())),
     }
-    if reader.in_array || !reader.object.is_empty() {
-        return Err(format!("line {}: a closing bracket is missing, or the file is truncated", reader.first_line));
-    }
-    Ok(())
 }
 
-#[derive(Default)]
-struct ObjectReader {
-    /// The unfinished object, and the line on which it starts.
-    object: Vec<u8>,
-    first_line: u64,
-    nesting: Nesting,
-    in_array: bool,
+/// Passes on each element of an array, until the function returns false.
+struct EachElement<'f>(&'f mut dyn FnMut(&RawValue) -> bool);
+
+impl<'j> Visitor<'j> for EachElement<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'j>>(self, mut elements: A) -> Result<(), A::Error> {
+        while let Some(element) = elements.next_element::<Box<RawValue>>()? {
+            if !(self.0)(&element) {
+                return Err(A::Error::custom("an element was rejected"));
+            }
+        }
+        Ok(())
+    }
 }
 
-impl ObjectReader {
-    fn feed(&mut self, byte: u8, line: u64, visit: &mut dyn FnMut(&str) -> Result<(), String>) -> Result<(), String> {
-        if self.object.is_empty() {
-            self.first_line = line;
-            match (byte, self.in_array) {
-                (b'[', false) | (b']', true) => self.in_array = !self.in_array,
-                (b'{' | b',' | b' ' | b'\t' | b'\r' | b'\n', _) => {}
-                _ => return Err(r#"expected a JSON object such as {"key":1,"value":2}"#.into()),
-            }
-            if byte != b'{' {
-                return Ok(());
-            }
-        }
+struct LineCounter<'a> {
+    input: &'a mut dyn BufRead,
+    line: &'a Cell<usize>,
+}
 
-        self.nesting.feed(byte);
-        self.object.push(byte);
-        if self.nesting.in_string && byte == b'\n' {
-            return Err("a closing quote is missing".into());
-        }
-        if self.nesting.depth > 0 {
-            return Ok(());
-        }
-
-        let object = String::from_utf8(std::mem::take(&mut self.object));
-        let mut object = object.map_err(|_| "the text is not UTF-8; save the file in that encoding")?;
-        validate(&object)?;
-        if object.contains(['\n', '\r']) {
-            // Indentation would otherwise be stored with the value.
-            object.retain(|character| {
-                self.nesting.feed(u8::try_from(character).unwrap_or(u8::MAX));
-                self.nesting.in_string || !character.is_ascii_whitespace()
-            });
-        }
-        visit(&object)
+impl Read for LineCounter<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.input.read(buffer)?;
+        self.line.update(|line| line + buffer[..count].iter().filter(|byte| **byte == b'\n').count());
+        Ok(count)
     }
 }

@@ -116,7 +116,7 @@ impl KeyType {
             }
             KeyType::Array(..) | KeyType::Tuple(_) => {
                 let fields = self.fields();
-                let parts = json::parts(json, '[')?;
+                let parts = json::elements(json)?;
                 if parts.len() > fields.len() || parts.len() < fields.len() && !is_partial {
                     return None;
                 }

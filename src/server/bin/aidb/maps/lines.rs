@@ -100,7 +100,7 @@ pub(super) fn read_header(fields: &mut Fields<'_>) -> Result<Option<Header>, Str
     let is_terminated = fields.parse("newtype", "true or false", |json| json.parse().ok())?;
     let graph = fields.parse("shape", "as exported", unhex)?;
     let legacy =
-        fields.parse("shapes", "as exported", |json| json::parts(json, '[')?.into_iter().map(unhex).collect())?;
+        fields.parse("shapes", "as exported", |json| json::elements(json)?.into_iter().map(unhex).collect())?;
     let entries = fields.parse("entries", "a number", |json| json.parse().ok())?;
     fields.finish()?;
     let shapes = StoredShapes { graph, legacy: legacy.unwrap_or_default() };
@@ -126,7 +126,7 @@ impl Column {
     /// Encodes a key from the command line. If `is_partial` is set, a tuple may lack its last fields.
     pub(super) fn argument(&self, text: &str, is_partial: bool) -> Result<Vec<u8>, String> {
         let Encoding::Typed(key_type) = &self.encoding else { return unescape(text) };
-        let json = if key_type.is_text() || json::validate(text).is_err() { quote(text) } else { text.trim().into() };
+        let json = if key_type.is_text() || !json::is_valid(text) { quote(text) } else { text.trim().into() };
         self.encode(&json, is_partial).ok_or_else(|| self.mismatch(text))
     }
 
@@ -176,8 +176,8 @@ impl Column {
             Encoding::Text => quote(str::from_utf8(bytes).ok()?),
             Encoding::Bytes => quote(&escape(bytes)),
             Encoding::Json => {
-                let json = str::from_utf8(bytes).ok().filter(|json| !json.contains(['\n', '\r']))?;
-                json::validate(json).ok()?;
+                let json =
+                    str::from_utf8(bytes).ok().filter(|json| !json.contains(['\n', '\r']) && json::is_valid(json))?;
                 json.trim().to_owned()
             }
             Encoding::Opaque => return None,
@@ -214,9 +214,8 @@ impl Column {
 pub(super) struct Fields<'a>(Vec<(String, &'a str)>);
 
 impl<'a> Fields<'a> {
-    pub(super) fn new(object: &'a str) -> Fields<'a> {
-        let parts = json::parts(object, '{').unwrap_or_default();
-        Fields(parts.as_chunks().0.iter().map(|&[name, value]| (unquote(name).unwrap_or_default(), value)).collect())
+    pub(super) fn new(object: &'a str) -> Result<Fields<'a>, String> {
+        json::fields(object).map(Fields).ok_or_else(|| r#"expected a JSON object such as {"key":1,"value":2}"#.into())
     }
 
     fn take(&mut self, name: &str) -> Option<&'a str> {

@@ -6,7 +6,7 @@ use crate::inspect::{Scan, open_view};
 use crate::keys::KeyFile;
 use crate::output::Output;
 use aidb_engine::typed::transfer::MapFormats;
-use aidb_engine::{Entry, ReadOnly, Release};
+use aidb_engine::{Entry, ReadOnly};
 use std::path::Path;
 
 pub(crate) const LIST_HELP: &str = "Examples:
@@ -42,18 +42,14 @@ pub(crate) fn list(dir: &Path, keys: &KeyFile) -> Result<(), String> {
 }
 
 /// Prints a map's header and all its entries.
-pub(crate) fn export(dir: &Path, name: &str, compatible_with: Option<Release>, keys: &KeyFile) -> Result<(), String> {
-    let mut map = MapReader::open(&open_view(dir, None, keys)?, name)?;
-    let has_old_header = compatible_with.is_some_and(|release| release <= Release::V0_4_0);
-    if has_old_header {
-        map.formats.shapes.graph = None;
-    }
+pub(crate) fn export(dir: &Path, name: &str, keys: &KeyFile) -> Result<(), String> {
+    let map = MapReader::open(&open_view(dir, None, keys)?, name)?;
 
     let mut out = Output::new();
     // Entries only expire, so a count that starts later is never too high.
     let mut entries = map.rows.iter();
     let count = || map.rows.iter().without_caching().keys().try_fold(0, |count, key| key.map(|_| count + 1));
-    let has_count = !has_old_header && !map.is_short_export().map_err(error_text)?;
+    let has_count = !map.is_short_export().map_err(error_text)?;
     let announced = has_count.then(count).transpose().map_err(error_text)?;
     out.line(&write_header(&map.formats, announced))?;
     map.print(&mut entries, false, out)
@@ -100,7 +96,7 @@ impl MapReader {
     }
 
     /// Returns true if the export takes a single atomic write, so that a kill cannot cut it short. It then needs no
-    /// count, and is exactly what release 0.4.0 writes and reads.
+    /// count.
     fn is_short_export(&self) -> aidb_engine::Result<bool> {
         /// `PIPE_BUF` on Linux.
         const ATOMIC_WRITE_BYTES: usize = 4096;

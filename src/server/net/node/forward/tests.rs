@@ -11,8 +11,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::Server;
 use crate::clients::pubsub::ChannelKind;
-use crate::cluster::Cluster;
-use crate::cluster::view::LeaseState;
+use crate::clustering::Cluster;
+use crate::clustering::view::LeaseState;
 use crate::config::Config;
 use crate::net::node::awaits_replies;
 use crate::resume::subscribers::KnownLeader;

@@ -142,7 +142,7 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
         env.clone(),
         &shared.dir(number),
         options,
-        shared.groups().len(),
+        (shared.groups().len(), 0),
         config,
         throttled,
         aidb_redis::command::need_of_key,

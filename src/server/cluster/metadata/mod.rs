@@ -1,7 +1,0 @@
-//! Cluster-wide users, functions and settings.
-
-mod config_drift;
-pub(crate) mod lease;
-mod rule_gate;
-pub(crate) mod shared;
-pub(crate) mod users;
