@@ -106,9 +106,9 @@ pub use api::http;
 pub use api::record::{AckLog, FileSystem, RecordError, RecordedTest, record};
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub use api::replicated_map::{map, map_with};
-pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
 pub use api::services::{Sim, SimResult, net, signal, turmoil};
+pub use api::story;
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 #[doc(hidden)]
 pub use api::test::run_until_done;

@@ -201,7 +201,7 @@ fn an_acl_file_keeps_the_users() {
     client.ask("ACL SETUSER odd ~a\u{2028}#b", "+OK\r\n");
     let refused = client.line_after("ACL SAVE");
     assert!(
-        refused.contains("cannot write a line separator (U+2028)") && refused.contains(r#"remove it from user "odd""#),
+        refused.contains("cannot write a line separator") && refused.contains(r#"remove it from user "odd""#),
         "{refused}"
     );
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), saved, "the next start can read it");

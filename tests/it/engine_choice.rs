@@ -63,11 +63,9 @@ fn writes_survive_while_a_toml_file_is_emptied_filled_and_rewritten() {
 fn a_server_that_has_run_in_memory_keeps_its_keys() {
     let dir = WorkDir::new();
     assert_eq!(dir.run(TOML, "--dir .", "SET n 100"), "+OK");
-    assert_eq!(dir.run(COMMENTS, "--engine memory --confirm storage", "INCR n"), ":1");
-    assert_eq!(dir.run(COMMENTS, "", "INCR n"), ":2");
-
-    let cache = "--maxmemory 100mb --maxmemory-policy allkeys-lru";
-    assert_eq!(WorkDir::new().run(COMMENTS, cache, "INCR n"), ":1");
+    assert_eq!(dir.run(COMMENTS, "--dir . --engine memory --confirm storage", "INCR n"), ":1");
+    assert!(dir.refusal(COMMENTS, "--dir .").contains("--engine memory"));
+    assert_eq!(dir.run(COMMENTS, "--dir . --engine memory", "INCR n"), ":2");
 }
 
 #[test]

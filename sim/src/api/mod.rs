@@ -13,9 +13,9 @@ pub(crate) mod jobs;
 pub(crate) mod record;
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub(crate) mod replicated_map;
-pub mod scenario;
 #[cfg(feature = "turmoil")]
 pub(crate) mod services;
+pub mod story;
 #[cfg(all(any(feature = "hermetic", feature = "record"), target_os = "linux"))]
 mod supervisor;
 pub(crate) mod test;

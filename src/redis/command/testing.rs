@@ -80,6 +80,8 @@ pub(super) struct TestStore {
     /// The most operations in one write, not counting point deletes, which the engine can attach in bulk.
     pub(super) inserts_max: AtomicU64,
     pub(super) refuses: AtomicBool,
+    /// Makes JSON documents and Bloom filters count as a format that the previous release lacks.
+    pub(super) has_future_format: AtomicBool,
     /// Makes the nth read from now fail, counting from 1; 0 disables this.
     pub(super) fails: AtomicU64,
 }
@@ -164,6 +166,7 @@ impl Store for TestStore {
         match (name, self.step_bytes.load(Ordering::Relaxed)) {
             ("cmd.step_bytes" | "cmd.sort_run_bytes" | "cmd.batched_result_bytes", bytes @ 1..) => bytes,
             ("cmd.step_operations", 1..) => 16,
+            (super::db::FUTURE_FORMAT, _) => self.has_future_format.load(Ordering::Relaxed).into(),
             _ => usual,
         }
     }

@@ -104,7 +104,7 @@ fn compact_frame_fails_in_another_position_or_version() {
         (segment, 56),
         (SegmentHeader { log_id: [9; 16], ..segment }, 48),
         (SegmentHeader { salt: [9; 16], ..segment }, 48),
-        (SegmentHeader { key_check: [0; 8], ..segment }, 48),
+        (SegmentHeader { version: Default::default(), ..segment }, 48),
     ] {
         assert_eq!(StoredHeader::decode(&bytes, &other, &other.location(lsn)), Err(Fault::HeaderChecksum));
     }

@@ -191,13 +191,12 @@ fn undo_data_counts_toward_the_memory_limit() {
     let engine = aidb_engine::DB::open_in_memory(Options::default()).unwrap();
     let client = &mut Client::new(Arc::new(EngineStore::new(engine)));
     client.databases.set_changed_bytes_max(100_000);
-    // The second command overwrites 50 uncommitted chunks, so their old values must be kept for undo.
-    let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
-    let change = format!("SETRANGE k 0 {}", "y".repeat(50 << 12));
+    // The second command overwrites 50 uncommitted fields, so their old values must be kept for undo.
+    let [fill, change] = ["x", "y"].map(|byte| numbered("HSET k", 50, &format!("f# {}", byte.repeat(4000))));
     let replies = client.batch(&[split(&fill), split(&change)]);
-    assert!(replies[1].starts_with(b"-OOM"), "{}", replies[1].escape_ascii());
-    assert_eq!(ask(client, "GETRANGE k 0 0"), "$1\r\nx\r\n");
-    assert!(ask(client, &change).starts_with(":204800"));
+    assert!(replies[0] == b":50\r\n" && replies[1].starts_with(b"-OOM"), "{}", replies.concat().escape_ascii());
+    assert!(ask(client, "HGET k f1").ends_with("x\r\n"));
+    assert_eq!(ask(client, &change), ":0\r\n");
 }
 
 /// Stores 4 MB of strings in tables, behind an empty block cache of `cache_bytes`.

@@ -7,6 +7,7 @@ use crate::command::testing::Counted;
 use crate::command::transfer::dump;
 use crate::persistence::rdb::end_payload;
 use crate::persistence::rdb::module::{Field, ModuleId};
+use aidb_engine::Release;
 
 mod migration;
 
@@ -287,14 +288,21 @@ fn unsupported_encodings_are_named_in_the_error() {
 }
 
 #[test]
-fn a_cluster_accepts_both_types_once_all_nodes_support_them() {
+fn a_future_format_waits_for_all_nodes_and_for_compatible_with() {
+    let open = |common: &Arc<Common>| {
+        let store = Arc::new(TestStore::default());
+        store.has_future_format.store(true, Ordering::Relaxed);
+        Client { databases: Databases::open_part(store, 1, common.clone(), 0..16384).unwrap(), ..memory() }
+    };
     let common = Arc::<Common>::default();
-    let databases = Databases::open_part(Arc::new(MemoryStore::<StdEnv>::new()), 1, common.clone(), 0..16384).unwrap();
-    let mut client = Client { databases, ..memory() };
-    common.set_cluster_version(6);
+    let mut client = open(&common);
+    common.set_cluster_version(Release::PREVIOUS.protocol());
     client.expect(
         "JSON.SET j $ 1 => -ERR a node of this cluster\nBF.ADD b a => -ERR a node of this cluster\nDBSIZE => :0",
     );
-    common.set_cluster_version(7);
+    common.set_cluster_version(Release::CURRENT.protocol());
     client.expect("JSON.SET j $ 1 => +OK\nBF.ADD b a => :1");
+
+    common.stay_compatible_with(Release::PREVIOUS);
+    open(&common).expect("BF.ADD b a => -ERR the feature simulated-future needs release\nSETRANGE s 50000 a => :50001");
 }

@@ -1,8 +1,6 @@
 //! Tests that edits to small on-disk collections write little data and give the same replies as packed collections.
 
 use super::*;
-use crate::command::db::Common;
-use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 use aidb_engine::base::hash::scatter;
 
@@ -246,24 +244,5 @@ fn an_emptied_collection_leaves_no_base() {
         client.words(empty);
         assert_eq!(client.words("EXISTS k").0, ":0\r\n");
         client.check();
-    }
-}
-
-#[test]
-fn no_new_encoding_is_written_while_an_older_node_exists() {
-    for (command, member, size) in &COLLECTIONS {
-        let common = Arc::new(Common::default());
-        common.set_cluster_version(7);
-        let store = Arc::new(TestStore::default());
-        let databases = Databases::open_part(store.clone(), 1, common, 0..SLOTS).unwrap();
-        let mut client = Counted { store, databases, ..Counted::new() };
-
-        client.words(&create_request(command, member, *size));
-        for step in 0..50 {
-            client.words(&small_change(command, member, *size, step));
-            client.words("PEXPIRE k 5000");
-        }
-        assert_eq!(client.cost(full_reads(command)[0])[..2], [1, 0], "{command} {member}");
-        assert!(client.store.get(&crate::command::db::format::feature_key("edited-collections")).unwrap().is_none());
     }
 }

@@ -1,9 +1,7 @@
-//! Tests patched strings and long ones: their contents, the bytes that edits write, and the format gate.
+//! Tests patched strings and long ones: their contents, and the bytes that edits write.
 
 use super::*;
-use crate::command::db::Common;
 use crate::command::db::format::feature_key;
-use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 use aidb_engine::base::hash::scatter;
 
@@ -78,24 +76,19 @@ fn apply_edits(client: &mut Counted, create: &str, edit: &str) -> (u64, Vec<u8>)
 }
 
 #[test]
-fn small_edits_write_patches_unless_an_older_node_exists() {
+fn small_edits_write_patches() {
     for (create, edit) in small_edits() {
-        let common = Arc::new(Common::default());
-        common.set_cluster_version(8);
-        let mut mixed = Counted::new();
-        mixed.databases = Databases::open_part(mixed.store.clone(), 2, common, 0..SLOTS).unwrap();
+        // This store changes strings in place, without patches.
+        let mut in_place = Counted::new();
+        in_place.databases = Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).unwrap();
         let mut current = Counted::new();
 
-        let (whole_bytes, expected) = apply_edits(&mut mixed, &create, edit);
+        let (_, expected) = apply_edits(&mut in_place, &create, edit);
         let (patched_bytes, found) = apply_edits(&mut current, &create, edit);
-        assert!(patched_bytes < 700 && whole_bytes > 11_000, "{edit}: {patched_bytes} and {whole_bytes} bytes");
+        assert!(patched_bytes < 700, "{edit}: {patched_bytes} bytes");
         assert!(found == expected, "{edit}");
         assert_eq!(current.cost("BITFIELD_RO k GET u8 0 GET u8 50000 GET u8 90000"), [2, 0, 0, 0]);
-
-        mixed.run(&[b"SET", b"k", &vec![1; 600_000]]);
-        mixed.run(&[b"APPEND", b"k", &vec![1; 100_000]]);
-        let is_marked = |client: &Counted| client.store.get(&feature_key("patched-strings")).unwrap().is_some();
-        assert!(is_marked(&current) && !is_marked(&mixed), "{edit}");
+        assert!(current.store.get(&feature_key("patched-strings")).unwrap().is_some(), "{edit}");
     }
 }
 

@@ -1,15 +1,13 @@
 //! Tests strings of all lengths against a byte vector, and the cost of commands on long strings and neighboring keys.
 
 use super::format::{CHUNK_BYTES, WHOLE_BYTES_MAX};
-use crate::command::db::{Common, Ctx, Databases};
+use crate::command::db::Ctx;
 use crate::command::model::format::{Encoding, Header};
-use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use aidb_engine::base::test_scale::scaled;
 use proptest::prelude::*;
-use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -173,18 +171,13 @@ fn long_strings_are_not_numbers() {
 }
 
 #[test]
-fn wide_chunks_need_cluster_support_and_split_on_update() {
+fn wide_chunks_split_on_update() {
     let mut client = Counted::new();
     let mut value = bytes(100_000, 0);
-    let common = Arc::<Common>::default();
-    client.databases = Databases::open_part(client.store.clone(), 2, common.clone(), 0..SLOTS).unwrap();
-    for (version, chunks) in [(6, 25), (7, 4)] {
-        common.set_cluster_version(version);
-        client.run(&[b"SET", b"k", &value]);
-        let (reply, cost) = client.run(&[b"GET", b"k"]);
-        assert!(reply == bulk(&value) && cost.steps == chunks, "version {version}: {cost:?}");
-        client.check();
-    }
+    client.run(&[b"SET", b"k", &value]);
+    let (reply, cost) = client.run(&[b"GET", b"k"]);
+    assert!(reply == bulk(&value) && cost.steps == 4, "{cost:?}");
+    client.check();
 
     client.words(&format!("BITFIELD k SET u8 #50000 {}", value[50_000]));
     client.check();

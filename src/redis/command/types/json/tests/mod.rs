@@ -4,7 +4,7 @@ mod reference;
 
 use super::format::{LEAF_BYTES, Link, Summary, cut};
 use super::{cbor, text};
-use crate::command::db::{Common, Context};
+use crate::command::db::Context;
 use crate::command::model::format::Zone;
 use crate::command::testing::{Counted, split};
 use crate::command::{Databases, MemoryStore};
@@ -19,19 +19,15 @@ use proptest::sample::select;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// In-memory databases, set up as on a cluster node.
+/// In-memory databases.
 struct Server {
     databases: Databases<StdEnv>,
-    common: Arc<Common>,
 }
 
 impl Server {
-    /// Opens databases at the given cluster version. Version 8 and later split long documents into leaves.
-    fn new(version: u32) -> Server {
-        let common = Arc::<Common>::default();
-        common.set_cluster_version(version);
+    fn new() -> Server {
         let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
-        Server { databases: Databases::open_part(store, 1, common.clone(), 0..16384).unwrap(), common }
+        Server { databases: Databases::open(store, 1).unwrap() }
     }
 
     fn run_bytes(&self, args: &[&[u8]]) -> String {
@@ -217,7 +213,7 @@ proptest! {
 
     #[test]
     fn paths_match_reference(root in document(), paths in prop::collection::vec(path(), 6)) {
-        let server = Server::new(8);
+        let server = Server::new();
         server.run(&["JSON.SET", "k", "$", &format!("{root:#}")]);
         for path in paths {
             let expected = serde_json::to_string(&reference::find(&path, &root).expect(&path)).unwrap();
@@ -331,7 +327,7 @@ fn repeated_searches_stay_within_work_limit() {
 /// Follows the `literal` rule of the grammar of Redis 8.8 and 8.10, which allows these operators but not `@`.
 #[test]
 fn unspaced_operator_is_part_of_a_name_and_arithmetic_is_rejected() {
-    let server = Server::new(8);
+    let server = Server::new();
     for operator in ['+', '-', '/', '%'] {
         let member = format!(r#"{{"a{operator}1":5}}"#);
         assert_eq!(server.run(&["JSON.SET", "k", "$", &format!(r#"[{{"a":5}},{member}]"#)]), "+OK\r\n");
@@ -349,7 +345,7 @@ fn unspaced_operator_is_part_of_a_name_and_arithmetic_is_rejected() {
 
 #[test]
 fn recursive_descent_works_with_end_index() {
-    let server = Server::new(8);
+    let server = Server::new();
     let closing: String = (0..120).map(|level| format!(r#","b":{level}}}"#)).collect();
     server.run(&["JSON.SET", "k", "$", &format!(r#"{}[{{"c":"]"}}]{closing}"#, r#"{"a":"#.repeat(120))]);
 
@@ -380,7 +376,7 @@ fn duplicate_match_is_edited_twice_across_leaf_split() {
     let long = "x".repeat(3 * LEAF_BYTES);
     let quoted = format!("\"{long}\"");
     for (command, expected) in [("JSON.STRAPPEND", format!("\"{long}{long}\"")), ("JSON.MERGE", quoted.clone())] {
-        let server = Server::new(8);
+        let server = Server::new();
         server.run(&["JSON.SET", "k", "$", r#"[1234567890,"",2]"#]);
         server.run(&[command, "k", "$[1,1]", &quoted]);
         assert_eq!(server.last_reply_line(&["JSON.GET", "k"]), format!("[1234567890,{expected},2]"));
@@ -390,7 +386,7 @@ fn duplicate_match_is_edited_twice_across_leaf_split() {
 
 #[test]
 fn array_used_as_queue_does_not_grow() {
-    let server = Server::new(8);
+    let server = Server::new();
     server.run(&["JSON.SET", "k", "$", &format!("[{}]", vec!["1000"; 100].join(","))]);
     for number in 1000..1500 {
         server.run(&["JSON.ARRAPPEND", "k", "$", &number.to_string()]);
@@ -402,17 +398,16 @@ fn array_used_as_queue_does_not_grow() {
 }
 
 #[test]
-fn encoding_depends_on_document_size_and_cluster_version() {
-    let server = Server::new(7);
+fn encoding_depends_on_document_size() {
+    let server = Server::new();
     let change = |request: &str| {
         assert!(!server.run_bytes(&split(request)).starts_with('-'), "{request}");
         server.check();
         server.elements().len()
     };
-    assert_eq!(change(&format!("JSON.SET k $ {}", long_document(3000))), 2, "should be stored as large string chunks");
+    change(&format!("JSON.SET k $ {}", long_document(3000)));
     change("PEXPIRE k 5000");
 
-    server.common.set_cluster_version(8);
     let in_leaves = change("JSON.TOGGLE k $.none").max(change("JSON.NUMINCRBY k $.last 1"));
     assert!(in_leaves > 1000);
     assert_eq!(change("RENAME k j"), in_leaves);
@@ -420,9 +415,7 @@ fn encoding_depends_on_document_size_and_cluster_version() {
     assert_eq!(change("DEL j"), in_leaves);
     assert!(change(&format!("JSON.SET k $ {}", long_document(2000))) < in_leaves);
 
-    server.common.set_cluster_version(7);
-    assert_eq!(change("JSON.NUMINCRBY k $.last 1"), 1);
-    server.common.set_cluster_version(8);
+    change("JSON.NUMINCRBY k $.last 1");
     assert!(change("JSON.DEL k $.map") > 100);
     assert_eq!(change("JSON.CLEAR k $.list"), 0);
     assert_eq!(
@@ -434,7 +427,7 @@ fn encoding_depends_on_document_size_and_cluster_version() {
 #[test]
 fn check_detects_leaf_link_mismatch() {
     for (text, wrong) in [(Some(&b"[1,2]"[..]), "differs from its link"), (None, "a link to a missing leaf")] {
-        let server = Server::new(8);
+        let server = Server::new();
         server.run(&["JSON.SET", "k", "$", &long_document(20)]);
         let mut writes = WriteBatch::new();
         match text {
@@ -496,7 +489,7 @@ fn payloads_of_each_version_are_restored() {
             field.put(&mut payload, None, false);
         }
         end_payload(&mut payload);
-        let server = Server::new(8);
+        let server = Server::new();
         server.run_bytes(&[b"RESTORE", b"k", b"0", &payload]);
         server.last_reply_line(&["JSON.GET", "k"])
     };
