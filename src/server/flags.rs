@@ -133,6 +133,7 @@ pub fn parse<E: Env>(env: &E, arguments: &[String], variables: &[(OsString, OsSt
     let flagged = || flags.iter().filter_map(|(name, _)| Parameter::find(name));
     config.read_variables(variables, |parameter| flagged().any(|flag| flag.name == parameter.name))?;
     apply(env, &mut config, &flags)?;
+    config.check_emptied_file()?;
     config.read_defaults(variables)?;
     config.sources.parsed_engine = Some(config.engine);
     config.validate()?;

@@ -48,7 +48,7 @@ impl WorkDir {
 
 #[test]
 fn writes_survive_while_a_toml_file_is_emptied_filled_and_rewritten() {
-    for flags in ["", "--dir ."] {
+    for flags in ["--dir data", "--dir ."] {
         let dir = WorkDir::new();
         assert_eq!(dir.run(COMMENTS, flags, "SAVE;INCR n"), "+OK :1");
         assert_eq!(dir.run(TOML, flags, "INCR n"), ":2");
@@ -57,6 +57,18 @@ fn writes_survive_while_a_toml_file_is_emptied_filled_and_rewritten() {
         assert!(rewritten.contains("[server]"), "{rewritten}");
         assert_eq!(dir.run(&rewritten, "", "INCR n"), ":4");
     }
+}
+
+#[test]
+fn an_emptied_file_does_not_start_a_server_in_another_directory() {
+    let dir = WorkDir::new();
+    for settings in ["[storage]\ndata_dir = 'mine'\n", "dir other\n"] {
+        assert_eq!(dir.run(settings, "", "INCR n"), ":1");
+        for emptied in ["", COMMENTS] {
+            assert!(dir.refusal(emptied, "").contains("contains no settings: restore it"));
+        }
+    }
+    assert!(!dir.0.path().join("data").exists());
 }
 
 #[test]

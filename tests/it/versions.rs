@@ -40,7 +40,8 @@ fn every_source_of_an_older_release_is_told_to_remove_it() {
         let said = refusal(&dir, &flags);
         assert!(said.contains("only to 0.5.0: remove that setting"), "{said}");
     }
-    assert!(!dir.exists());
+    let restored = tool(&["restore", "backups", dir.to_str().unwrap(), "--compatible-with", "0.4.0"]);
+    assert!(restored.unwrap_err().contains("only to 0.5.0") && !dir.exists());
 }
 
 #[test]

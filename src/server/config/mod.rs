@@ -380,6 +380,18 @@ impl Config {
         self.sources.given.0.keys().copied().filter(move |name| is_kept(name))
     }
 
+    /// Fails if the settings file is empty and nothing else names the data directory. The file may have been emptied,
+    /// and only the right directory remembers its data and its password.
+    pub(crate) fn check_emptied_file(&self) -> Result<(), String> {
+        match &self.sources.origin {
+            Some(origin) if origin.was_empty && !self.has(setting::DIR.parameter) => Err(format!(
+                "{} contains no settings: restore it if it was emptied, or else name the data directory with --dir",
+                origin.path.display()
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns warnings about settings that may not do what the operator expects.
     pub(super) fn warnings(&self) -> Vec<String> {
         let replaced = self

@@ -156,7 +156,7 @@ enum Command {
         #[arg(long)]
         number: Option<u64>,
         /// For server backups: writes formats that this earlier release can read, like the compatible-with setting.
-        #[arg(long, value_name = "RELEASE")]
+        #[arg(long, value_name = "RELEASE", value_parser = supported_release)]
         compatible_with: Option<aidb_engine::Release>,
         #[command(flatten)]
         keys: KeyFile,
@@ -189,6 +189,13 @@ enum Command {
         #[command(flatten)]
         keys: KeyFile,
     },
+}
+
+/// Parses `--compatible-with`, so that a wrong value fails before any file is touched.
+fn supported_release(text: &str) -> Result<aidb_engine::Release, String> {
+    let previous = aidb_engine::Release::PREVIOUS;
+    let release = text.parse().ok().filter(|release| *release >= previous);
+    release.ok_or_else(|| format!("a downgrade reaches back only to {previous}: name that release, or omit the flag"))
 }
 
 fn main() -> ExitCode {

@@ -120,7 +120,7 @@ pub(crate) struct Import {
     #[arg(long, value_name = "FACTOR", default_value_t = BloomDefaults::USUAL.expansion, value_parser = clap::value_parser!(u32).range(0..=1 << 15))]
     bf_expansion_factor: u32,
     /// Writes formats that this earlier release can read, like the server's `compatible-with` setting.
-    #[arg(long, value_name = "RELEASE")]
+    #[arg(long, value_name = "RELEASE", value_parser = crate::supported_release)]
     compatible_with: Option<Release>,
     #[command(flatten)]
     data: Data,

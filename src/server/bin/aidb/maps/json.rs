@@ -82,7 +82,7 @@ pub(super) fn read_values(
         (None, Err(error)) if error.is_eof() => {
             Err(format!("line {}: a closing bracket is missing, or the file is truncated", error.line()))
         }
-        (None, Err(error)) => Err(format!("line {}: invalid JSON in UTF-8: {error}", error.line())),
+        (None, Err(error)) => Err(format!("line {}: invalid JSON: {error}", error.line())),
     }
 }
 

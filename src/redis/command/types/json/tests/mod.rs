@@ -4,13 +4,13 @@ mod reference;
 
 use super::format::{LEAF_BYTES, Link, Summary, cut};
 use super::{cbor, text};
-use crate::command::db::Context;
-use crate::command::model::format::Zone;
-use crate::command::testing::{Counted, split};
-use crate::command::{Databases, MemoryStore};
+use crate::command::db::{Context, Executed, Plan};
+use crate::command::model::format::{Header, Kind, Zone};
+use crate::command::testing::{Counted, called, split};
+use crate::command::{CommandFn, Databases, MemoryStore};
 use crate::persistence::rdb::end_payload;
 use crate::persistence::rdb::module::{Field, ModuleId};
-use crate::resp::Protocol;
+use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::test_scale::scaled;
 use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::WriteBatch;
@@ -37,6 +37,16 @@ impl Server {
 
     fn run(&self, args: &[&str]) -> String {
         self.run_bytes(&args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>())
+    }
+
+    /// Stores the document `k` like a string, as release 0.1.1 did for any size.
+    fn store_whole(&self, text: &str) {
+        let put: CommandFn = |ctx, args, _| ctx.put(args[1], Header::new(Kind::Json), &[args[2]]);
+        let args = [&b"SET"[..], b"k", text.as_bytes()];
+        let mut plan = Plan::new();
+        let mut batch = self.databases.begin(plan.only(&[&args]), Context { now_ms: 1, seed: 1 });
+        assert_eq!(batch.execute(0, put, called(&args).unwrap(), &args, &mut Encoder::default()), Executed::Done);
+        batch.commit().unwrap();
     }
 
     /// Returns the last line of a reply.
@@ -224,13 +234,16 @@ proptest! {
 
     #[test]
     fn edits_apply_in_every_encoding(mut root in document(), requests in prop::collection::vec(change(), 6)) {
-        let [in_leaves, as_string] = [8, 7].map(Server::new);
+        let [in_leaves, as_string] = [Server::new(), Server::new()];
         for server in [&in_leaves, &as_string] {
             server.run(&["JSON.SET", "k", "$", &root.to_string()]);
         }
         for request in requests {
             let words: Vec<&str> = request.iter().map(String::as_str).collect();
             let targets = reference::find(words[2], &root).unwrap();
+            if as_string.last_reply_line(&["EXISTS", "k"]) == ":1" {
+                as_string.store_whole(&as_string.last_reply_line(&["JSON.GET", "k"]));
+            }
             let reply = in_leaves.run(&words);
             prop_assert_eq!(&reply, &as_string.run(&words));
             in_leaves.check();
@@ -306,9 +319,12 @@ fn editing_long_document_touches_few_elements() {
 /// Without an index, each search would scan kilobytes, and together they would exceed the work limit.
 #[test]
 fn repeated_searches_stay_within_work_limit() {
-    for version in [7, 8] {
-        let server = Server::new(version);
+    for is_whole in [true, false] {
+        let server = Server::new();
         server.run(&["JSON.SET", "k", "$", &long_document(3000)]);
+        if is_whole {
+            server.store_whole(&server.last_reply_line(&["JSON.GET", "k"]));
+        }
 
         let paths: Vec<String> = (0..3000).map(|number| format!("$.map.n{}", number * 7 % 3001)).collect();
         let words: Vec<&str> = ["JSON.GET", "k"].into_iter().chain(paths.iter().map(String::as_str)).collect();
@@ -405,8 +421,8 @@ fn encoding_depends_on_document_size() {
         server.check();
         server.elements().len()
     };
-    change(&format!("JSON.SET k $ {}", long_document(3000)));
-    change("PEXPIRE k 5000");
+    server.store_whole(&long_document(3000));
+    assert_eq!(change("PEXPIRE k 5000"), 2, "should stay in large string chunks");
 
     let in_leaves = change("JSON.TOGGLE k $.none").max(change("JSON.NUMINCRBY k $.last 1"));
     assert!(in_leaves > 1000);
