@@ -125,6 +125,16 @@ pub fn compatible_with(case: &Path) -> Result<Option<Release>, Failure> {
     Ok(release.map(|release| release.parse()).transpose()?.filter(|release| *release >= Release::PREVIOUS))
 }
 
+/// Removes `--compatible-with` from a server's flags if it names a release that is no longer supported, as the changelog says.
+pub fn upgraded_flags<'f>(flags: impl Iterator<Item = &'f str>) -> Vec<&'f str> {
+    let mut flags = Vec::from_iter(flags);
+    let is_too_old = |name: &str| name.parse().is_ok_and(|release: Release| release < Release::PREVIOUS);
+    if let Some(at) = flags.windows(2).position(|pair| pair[0] == "--compatible-with" && is_too_old(pair[1])) {
+        flags.drain(at..at + 2);
+    }
+    flags
+}
+
 /// Returns how the database in `case` is opened: as its writer did, as far as that matters for reading.
 pub fn options(case: &Path) -> Result<Options, Failure> {
     let cold = std::path::absolute(case.join("cold"))?;

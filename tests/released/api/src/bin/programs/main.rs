@@ -6,14 +6,6 @@ use std::path::Path;
 
 type Done = Result<(), Box<dyn std::error::Error>>;
 
-/// Reads fields, each of which keeps its name and type.
-macro_rules! fields {
-    ($value:expr => $($field:ident: $type:ty),* $(,)?) => {{
-        let value = &$value;
-        $(let _: &$type = &value.$field;)*
-    }};
-}
-
 mod async_aof;
 mod persistence;
 mod storage_engine;
