@@ -156,6 +156,10 @@ impl<E: Env> Store for GroupStore<E> {
     fn persistent(&self) -> bool {
         true
     }
+
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        self.engine.env().limit(name, usual)
+    }
 }
 
 #[cfg(test)]

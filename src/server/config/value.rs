@@ -201,8 +201,10 @@ impl SettingValue for Option<Release> {
         if text.is_empty() {
             return Ok(None);
         }
-        let release: Release = text.parse().map_err(|_| format!("argument must be {}, or empty", Release::PREVIOUS))?;
-        release.check_supported()?;
+        let previous = Release::PREVIOUS;
+        let release = text.parse().ok().filter(|release| *release >= previous).ok_or_else(|| {
+            format!("a downgrade reaches back only to {previous}: remove that setting, or change it to {previous}")
+        })?;
         Ok(Some(release))
     }
 
