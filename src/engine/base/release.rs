@@ -59,13 +59,12 @@ impl Release {
     }
 
     /// Fails if this release is too old to stay compatible with.
-    #[doc(hidden)]
-    pub fn check_supported(self) -> Result<()> {
+    pub(crate) fn check_supported(self) -> Result<()> {
         let previous = Release::PREVIOUS;
         if self < previous {
             return Err(Error::invalid_argument(format_args!(
-                "compatible-with (Options::compatible_with) is {self}, but a downgrade reaches back only to \
-                 {previous}: remove that setting, or change it to {previous}"
+                "Options::compatible_with is {self}, but a downgrade reaches back only to {previous}: remove that \
+                 setting, or change it to {previous}"
             )));
         }
         Ok(())

@@ -11,8 +11,8 @@
 //! - The bytes are untrusted. Each offset is validated on use, and an invalid one is reported as corruption
 //!   ([`Damage`]). Only [`Block::check`] validates the whole block.
 
-use super::format::{Damage, common_len, head_bytes, head_of, load_head, put_u16, set_u16};
-use crate::base::coding::{Decoder, get_u16, get_u64, put_u64, put_varint, varint_len};
+use super::format::{Damage, common_len, head_bytes, head_of, load_head, set_u16};
+use crate::base::coding::{Decoder, get_u16, get_u64, put_u16, put_u64, put_varint, varint_len};
 use crate::base::hash::hash64;
 use crate::base::key::{Tag, compare};
 use crate::base::limits::KEY_BYTES_MAX;

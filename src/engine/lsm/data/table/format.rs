@@ -204,11 +204,6 @@ pub(super) fn head_bytes(head: u64) -> [u8; 8] {
     head.to_be_bytes()
 }
 
-/// Appends `value` as 2 bytes.
-pub(super) fn put_u16(out: &mut Vec<u8>, value: u16) {
-    out.extend_from_slice(&value.to_le_bytes());
-}
-
 /// Overwrites the 2 bytes at `at`.
 pub(super) fn set_u16(out: &mut [u8], at: usize, value: u16) {
     out[at..at + 2].copy_from_slice(&value.to_le_bytes());

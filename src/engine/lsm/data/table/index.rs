@@ -11,8 +11,8 @@
 //! A search compares eight bytes of each separator, kept as integers in a separate array. It reads a whole separator
 //! only where those are equal.
 
-use super::format::{BlockHandle, Damage, SEAL_BYTES, head_of, put_u16};
-use crate::base::coding::{Decoder, put_u32, put_u64};
+use super::format::{BlockHandle, Damage, SEAL_BYTES, head_of};
+use crate::base::coding::{Decoder, put_u16, put_u32, put_u64};
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::prefetch::{prefetch, prefetch_lines};
