@@ -22,8 +22,7 @@
 //! to is garbage, and is dropped when its transfer is abandoned and at startup. **Tripped by**
 //! `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished` and `raft_life_named_early`.
 //!
-//! **Limits:** a group receives one snapshot at a time, the latest one offered. Releases up to 0.3.0 neither send nor
-//! recognize probes, so a transfer with one of them repeats its chunk every second.
+//! **Limits:** a group receives one snapshot at a time, the latest one offered.
 
 mod handover;
 mod relay;

@@ -278,7 +278,7 @@ impl<P: Platform> Replicated<P> {
     /// Like [`get`](Self::get), but also returns the key's revisions and lease.
     ///
     /// # Errors
-    /// Fails if a node runs a release before 0.2.0, or with any of the [common errors](Self#errors-of-all-calls).
+    /// Fails with any of the [common errors](Self#errors-of-all-calls).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
         self.calls.get_versioned(key).wait()
     }
@@ -294,8 +294,8 @@ impl<P: Platform> Replicated<P> {
     /// Atomically checks a transaction's conditions and writes one of its two batches.
     ///
     /// # Errors
-    /// Fails if a node runs a release before 0.2.0, or with [`NotFound`](aidb_engine::ErrorKind::NotFound) if a put uses a
-    /// lease that has ended. The errors from [`write`](Self::write) also apply.
+    /// Fails with [`NotFound`](aidb_engine::ErrorKind::NotFound) if a put uses a lease that has ended.
+    /// The errors from [`write`](Self::write) also apply.
     pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
         self.calls.transact(txn).wait()
     }
@@ -316,7 +316,7 @@ impl<P: Platform> Replicated<P> {
     /// ```
     ///
     /// # Errors
-    /// Fails if `ttl` is not between 100 ms and one year, or if a node runs a release before 0.2.0. The [common
+    /// Fails if `ttl` is not between 100 ms and one year. The [common
     /// errors](Self#errors-of-all-calls) also apply, with `TimedOut` instead of `Unknown`, because a lease that nobody
     /// received expires on its own.
     pub fn grant(&self, ttl: Duration) -> Result<Lease<P>> {
@@ -340,8 +340,7 @@ impl<P: Platform> Replicated<P> {
     /// ```
     ///
     /// # Errors
-    /// Fails if the ID is 0, if a node runs a release before 0.2.0, or with any of the [common
-    /// errors](Self#errors-of-all-calls).
+    /// Fails if the ID is 0, or with any of the [common errors](Self#errors-of-all-calls).
     pub fn revoke(&self, lease: LeaseId) -> Result<()> {
         self.calls.revoke(lease).wait()
     }

@@ -14,8 +14,7 @@
 //! **Invariant:** all parts of a snapshot are taken at the same index, and no range is omitted. **Tripped by**
 //! `repair_skips_unreadable_range`.
 //!
-//! **Limits:** if no replica can read some range, the attempt fails and the backoff doubles. Releases before 0.2.0 do
-//! not hold anchors.
+//! **Limits:** if no replica can read some range, the attempt fails and the backoff doubles.
 
 use super::GroupDriver;
 use super::repair::RepairOrder;
