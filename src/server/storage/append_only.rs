@@ -260,11 +260,13 @@ impl AppendOnlyLog {
         let _ = self.rewrite_if(|| self.databases.command_log().is_some_and(|log| log.is_outdated()));
     }
 
-    /// Rewrites the log if it has lost a file, because the data is about to leave memory.
-    pub(super) fn rewrite_if_deleted(&self) {
-        let is_deleted = || self.databases.command_log().is_some_and(|log| log.check_files().is_err());
+    /// Rewrites the log if it has lost a file or has stopped, because the data is about to leave memory.
+    pub(super) fn rewrite_if_broken(&self) {
+        // A running rewrite may have replaced a lost manifest already, but the log resumes only when it ends.
+        let is_broken =
+            || self.databases.command_log().is_some_and(|log| log.check_files().is_err() || log.is_stopped());
         // Ignore the result: the log stays stopped after a failure, so the final sync reports it.
-        let _ = self.rewrite_if(is_deleted);
+        let _ = self.rewrite_if(is_broken);
     }
 
     fn rewrite_if(&self, is_needed: impl Fn() -> bool) -> Result<(), ServerError> {

@@ -648,7 +648,7 @@ impl Backend {
 
     /// Syncs and closes the data. No command may be executed afterwards.
     pub(crate) fn close(&self) -> Result<()> {
-        self.appending.rewrite_if_deleted();
+        self.appending.rewrite_if_broken();
         // Measure first, so that the sync covers it.
         let log_end = self.appending.settled_end();
         self.sync()?;
