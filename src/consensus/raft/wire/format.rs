@@ -15,31 +15,30 @@
 //! | 4, ... | length and bytes of data |
 //!
 //! In a HEARTBEAT, the refusal hint is how long the leader may be silent while it writes a large entry, in tenths of a
-//! second. Since 0.3.0, all other heartbeats set the index to the first entry that some replica may lack. Earlier
-//! releases send 0 and ignore the field.
+//! second. All other heartbeats set the index to the first entry that some replica may lack.
 //!
 //! The replies to a leader, APPENDED and HEARTBEAT_HEARD, do not need the commit term, and set all its bits to signal
 //! that the sender has no space for more entries.
 //!
-//! Three messages carry data for repairs, which earlier versions ignore:
+//! Three messages carry data for repairs:
 //!
 //! | message | data |
 //! |---|---|
-//! | a reply to a leader from an unfit or stalled replica | fitness (1): 1 slow, 2 corrupt, 3 unreadable, 4 empty; 1 if it requests a snapshot (1). Since 0.2.0: 1 during a write stall (1), anchor index or 0 (8) |
+//! | a reply to a leader from an unfit or stalled replica | fitness (1): 1 slow, 2 corrupt, 3 unreadable, 4 empty; 1 if it requests a snapshot (1); 1 during a write stall (1); anchor index or 0 (8) |
 //! | a HEARTBEAT to such a replica | the same fields for the leader, where 0 means fit |
 //! | a PRE_VOTE | applied index and term, last membership change index (8 each); per member: replica (8), roles (1) |
 //!
 //! A leader may send FETCH_SNAPSHOT to a replica that has reported an *anchor*, the index at which it holds its data
 //! for a repair. The SNAPSHOT_CHUNK reply is a refusal if that chunk is corrupt on the replica.
 //!
-//! Releases after 0.3.0 add two variants, which earlier ones treat like the plain message:
+//! Two messages have variants:
 //!
 //! - A FETCH_SNAPSHOT with a number as its commit index is a *probe*. A relaying leader repeats the number as the
 //!   commit term. The reply is a refused SNAPSHOT_CHUNK whose hint is that number, or 0 in a keepalive.
 //! - A TIMEOUT_NOW that is marked as a refusal asks the leader to transfer leadership to the sender.
 //!
-//! Releases after 0.4.0 may send a SNAPSHOT_CHUNK before it is requested, and do not answer its first request again.
-//! They also let a transfer outlast its leader, with fields that earlier releases leave at 0 and ignore:
+//! A leader may send a SNAPSHOT_CHUNK before it is requested, and then does not answer its first request again. These
+//! fields let a transfer outlast its leader:
 //!
 //! - A HEARTBEAT's log term is the index of the oldest snapshot that the leader awaits.
 //! - An INSTALL_SNAPSHOT's minimum snapshot index is the leader's first entry, if an older snapshot would do.
@@ -202,9 +201,8 @@ impl Condition {
         Some(Condition {
             fitness: *all.get(usize::from(from.u8()?))?,
             asks_for_snapshot: from.u8()? == 1,
-            // Releases before 0.2.0 omit the remaining fields.
-            is_stalled: from.u8() == Some(1),
-            anchor: from.u64().unwrap_or(0),
+            is_stalled: from.u8()? == 1,
+            anchor: from.u64()?,
         })
     }
 }
@@ -465,11 +463,10 @@ mod tests {
     }
 
     #[test]
-    fn legacy_condition_decodes_with_defaults() {
-        let earlier = Condition { fitness: Fitness::Damaged, asks_for_snapshot: true, ..Condition::default() };
-        assert_eq!(Condition::decode(&[2, 1]), Some(earlier));
+    fn a_condition_decodes_only_if_it_is_whole() {
+        assert_eq!(Condition::decode(&[2, 1]), None);
 
-        let condition = Condition { is_stalled: true, anchor: 7, ..earlier };
+        let condition = Condition { fitness: Fitness::Damaged, asks_for_snapshot: true, is_stalled: true, anchor: 7 };
         assert_eq!(condition.encode()[..], [2, 1, 1, 7, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(Condition::decode(&condition.encode()), Some(condition));
     }
