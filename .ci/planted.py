@@ -113,7 +113,7 @@ def next_groups(searches: list[Search]) -> list[list[Search]]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("simulator", type=Path, help="the sim-node binary")
+    parser.add_argument("simulator", type=Path, help="the sim binary")
     parser.add_argument("bugs", nargs="*", metavar="BUG", help="only these bugs (default: all)")
     parser.add_argument("--shard", default="1/1", metavar="I/N", help="only the Ith of N parts")
     parser.add_argument("--seeds", type=int, help=f"limit per bug (default: {SEEDS_MAX}, or {NODE_SEEDS_MAX} for node)")

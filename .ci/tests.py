@@ -41,8 +41,9 @@ class Binary:
     def area(self) -> str:
         if self.kind != "test":
             return "units"
-        areas = {ROOT / "sim": "simulated", ROOT / "sim/workloads": "simulated", ROOT / "sim/node": "nodes"}
-        return areas.get(self.package, "processes")
+        if self.name == "nodes":
+            return "nodes"
+        return "simulated" if self.package.is_relative_to(ROOT / "sim") else "processes"
 
     def group_of(self, is_ignored: bool, reason: str) -> str:
         if not is_ignored:

@@ -4,7 +4,7 @@
 //! it evicts the database's files from the page cache. The block cache is too small to matter. Each figure is a median.
 //! To run only some rows, add `--` and any of `lookups`, `indexes`, `seeks` and `blobs`.
 
-use aidb::env::{Disk, DiskFile, Env, OpenMode, StdDisk, StdEnv, StdFile};
+use aidb::env::{Env, File, OpenMode};
 use aidb::{DB, Durability, Index, MapDef, Options};
 use std::error::Error;
 use std::hint::black_box;
@@ -47,12 +47,12 @@ fn options() -> Options {
 }
 
 /// Opens the tables and blob files in `dir`.
-fn data_files(dir: &Path) -> Result<Vec<StdFile>> {
+fn data_files(dir: &Path) -> Result<Vec<File>> {
     let mut files = Vec::new();
-    for entry in StdDisk.list(dir)? {
+    for entry in Env::os().disk().list(dir)? {
         let path = dir.join(entry.name);
         if path.extension().is_some_and(|extension| extension == "sst" || extension == "val") {
-            files.push(StdDisk.open(&path, OpenMode::Read)?);
+            files.push(Env::os().disk().open(&path, OpenMode::Read)?);
         }
     }
     Ok(files)
@@ -69,9 +69,9 @@ fn measure(name: &str, dir: &Path, cold_calls: u64, mut operation: impl FnMut(u6
                     file.evict(0, file.len()?.next_multiple_of(2 << 20));
                 }
             }
-            let start = StdEnv.now();
+            let start = Env::current().now();
             operation(mix(call))?;
-            times.push(StdEnv.now().since(start));
+            times.push(Env::current().now().since(start));
         }
         times.sort_unstable();
         Ok(times[times.len() / 2].as_secs_f64() * 1e6)

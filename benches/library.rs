@@ -2,7 +2,7 @@
 //!
 //! Run it with `cargo bench --bench library`. The two sides of a row alternate, and the fastest round of each counts.
 
-use aidb::env::{Env, StdEnv};
+use aidb::env::Env;
 use aidb::typed::Codec;
 use aidb::{DB, Durability, Json, MapDef, Postcard, PrefixFilter, Result, Unchecked};
 use std::hint::black_box;
@@ -39,13 +39,13 @@ fn compare(
     let mut fastest = [f64::MAX; 2];
     let rounds = (OPERATIONS_PER_SIDE / operations).max(ROUNDS_MIN) as usize;
     for round in 0..2 * rounds {
-        let start = StdEnv.now();
+        let start = Env::current().now();
         if round % 2 == 0 {
             measured()?
         } else {
             baseline()?
         }
-        let nanos = StdEnv.now().since(start).as_nanos() as f64 / operations as f64;
+        let nanos = Env::current().now().since(start).as_nanos() as f64 / operations as f64;
         fastest[round % 2] = fastest[round % 2].min(nanos);
     }
     let [measured, baseline] = fastest;

@@ -12,7 +12,7 @@
 //! time, so the two sides alternate and each figure is the median of the rounds.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compares with the operating system itself")]
 
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use std::fs::File;
 use std::io::Write;
@@ -25,13 +25,13 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 const TURNS: usize = 15;
 const SYNCS_A_TURN: usize = 200;
 
-fn open(dir: &Path, index: bool) -> Log<StdEnv> {
+fn open(dir: &Path, index: bool) -> Log {
     let _ = std::fs::remove_dir_all(dir);
     let options = LogOptions { segment_bytes: SEGMENT_BYTES, ids_contiguous: true, index, ..LogOptions::default() };
-    Log::open(StdEnv, dir, options, &mut |_| Ok(())).unwrap().0
+    Log::open(Env::current(), dir, options, &mut |_| Ok(())).unwrap().0
 }
 
-fn append(log: &Log<StdEnv>, record: &[u8]) -> aidb_engine::log::Lsn {
+fn append(log: &Log, record: &[u8]) -> aidb_engine::log::Lsn {
     let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &[record] };
     log.append(&append).unwrap().end
 }

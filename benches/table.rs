@@ -3,7 +3,7 @@
 //! `cargo bench --bench table`. Keys are 16 digits in random order, values 100 bytes, unless the name says otherwise.
 #![allow(clippy::disallowed_methods, missing_docs, reason = "a benchmark runs outside every Env")]
 
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use aidb_engine::base::hash::hash64;
 use aidb_engine::base::key::{SeqNum, Tag, ValueKind};
 use aidb_engine::lsm::cache::BlockCache;
@@ -189,7 +189,7 @@ fn table(c: &mut Criterion) {
     for compression in [Compression::None, Compression::Lz4] {
         let path = dir.path().join(format!("{compression:?}.sst"));
         let options = TableOptions { compression, ..TableOptions::default() };
-        let mut builder = TableBuilder::create(&StdEnv, &path, 1, options).unwrap();
+        let mut builder = TableBuilder::create(&Env::current(), &path, 1, options).unwrap();
         for number in 0..ENTRIES {
             builder.add(&key(number * 7), tag(1), &VALUE).unwrap();
         }
@@ -197,7 +197,8 @@ fn table(c: &mut Criterion) {
         builder.finish().unwrap();
         let mut group = c.benchmark_group(format!("table {compression:?}"));
         let mut rng = Rng(1);
-        let open = |cache_bytes| Arc::new(Table::open(&StdEnv, &path, 1, None, BlockCache::new(cache_bytes)).unwrap());
+        let open =
+            |cache_bytes| Arc::new(Table::open(&Env::current(), &path, 1, None, BlockCache::new(cache_bytes)).unwrap());
         for (name, cache_bytes) in [("get cached", 256 << 20), ("get from the page cache", 0)] {
             let table = open(cache_bytes);
             for number in (0..ENTRIES).step_by(10) {

@@ -11,7 +11,6 @@
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config};
 use aidb::aof::{AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
 use aidb::async_aof::Aof;
-use aidb::env::StdEnv;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ async fn main() -> aidb::Result<()> {
     let archive = ArchiveConfig { local_segments: 0, ..ArchiveConfig::new(storage) };
     let config = AofConfig::builder().segment_bytes(1 << 20).archive(archive).compression_level(3).build()?;
 
-    let aof = Aof::open_in(StdEnv, &dir, config).await?;
+    let aof = Aof::open_in(Env::current(), &dir, config).await?;
     for number in 1..=5000 {
         aof.append(format!("measurement {number:0500}").as_bytes())?;
     }

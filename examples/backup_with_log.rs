@@ -10,7 +10,7 @@
 )]
 
 use aidb::aof::{Aof, AofConfig, SegmentStatus};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use aidb::{DB, Options};
 use std::path::Path;
 use std::sync::RwLock;
@@ -26,7 +26,7 @@ struct Shop {
 
 impl Shop {
     fn open(dir: &Path) -> aidb::Result<Shop> {
-        let (log, _) = Aof::open(StdEnv, dir.join("log"), AofConfig::default())?;
+        let (log, _) = Aof::open(Env::current(), dir.join("log"), AofConfig::default())?;
         Ok(Shop { db: DB::open(dir.join("db"), Options::default())?, log, writing: RwLock::new(()) })
     }
 

@@ -6,7 +6,7 @@
 //! 3. The follower commits the id of a record together with the effect of that record.
 
 use aidb::aof::{Aof, AofConfig, CursorStart};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use aidb::{DB, Keyspace, KeyspaceOptions, Options, TransactionOptions, WatchEvent, WriteBatch};
 use std::path::Path;
 
@@ -35,7 +35,7 @@ impl Shop {
     fn open(dir: &Path) -> aidb::Result<Shop> {
         let db = DB::open(dir.join("shop"), Options::default())?;
         let outbox = db.keyspace("outbox", KeyspaceOptions::default())?;
-        let (feed, _) = Aof::open(StdEnv, dir.join("feed"), AofConfig::default())?;
+        let (feed, _) = Aof::open(Env::current(), dir.join("feed"), AofConfig::default())?;
         let before = db.fetch_update("relays", |relays| Some((number(relays) + 1).to_be_bytes()))?;
         Ok(Shop { db, outbox, feed, fence: number(before.as_deref()) + 1 })
     }

@@ -9,13 +9,13 @@
 
 use std::time::Duration;
 
-use aidb::replicated::{Cluster, Platform, Replicated, Txn};
+use aidb::replicated::{Cluster, Replicated, Txn};
 use aidb::{Options, Result};
 
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
 
 /// Adds a line to the document under the lock. Without the lock, two nodes would overwrite each other's lines.
-pub(crate) fn append<P: Platform>(db: &Replicated<P>, line: &str) -> Result<()> {
+pub(crate) fn append(db: &Replicated, line: &str) -> Result<()> {
     loop {
         let lock = db.lock("document", LEASE)?;
         let document = db.get("document")?.unwrap_or_default();

@@ -2,14 +2,14 @@
 //!
 //! `sim/workloads/tests/it/replicated/typed.rs` crash-tests [`execute`] on three nodes.
 
-use aidb::replicated::{Cluster, Platform, Replicated};
+use aidb::replicated::{Cluster, Replicated};
 use aidb::{MapDef, Options, Result};
 
 const NODES: [&str; 3] = ["127.0.0.1:7100", "127.0.0.1:7101", "127.0.0.1:7102"];
 const ENTRIES: MapDef<String, String> = MapDef::new("entries");
 
 /// Runs one line of input, and returns the value that it has read, if any.
-pub(crate) fn execute<P: Platform>(db: &Replicated<P>, line: &str) -> Result<Option<String>> {
+pub(crate) fn execute(db: &Replicated, line: &str) -> Result<Option<String>> {
     let entries = db.map(ENTRIES)?;
     match Vec::from_iter(line.splitn(3, ' '))[..] {
         ["get", key] => entries.get(key),

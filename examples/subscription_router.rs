@@ -3,7 +3,7 @@
 //!
 //! `sim/workloads/tests/it/replicated/typed.rs` crash-tests [`Router`] on three nodes.
 
-use aidb::replicated::{Cluster, Map, MapEvent, Mirror, Platform, Replicated};
+use aidb::replicated::{Cluster, Map, MapEvent, Mirror, Replicated};
 use aidb::{MapDef, Options, Plain, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,14 +37,14 @@ impl Routes {
 }
 
 /// One node's view of the subscriptions.
-pub(crate) struct Router<P: Platform> {
-    subscriptions: Map<Subscription, (), Plain, P>,
-    routes: Mirror<Routes, P>,
+pub(crate) struct Router {
+    subscriptions: Map<Subscription, (), Plain>,
+    routes: Mirror<Routes>,
 }
 
-impl<P: Platform> Router<P> {
+impl Router {
     /// Loads the subscriptions, and keeps them up to date.
-    pub(crate) fn start(db: &Replicated<P>) -> Result<Router<P>> {
+    pub(crate) fn start(db: &Replicated) -> Result<Router> {
         let subscriptions = db.map(SUBSCRIPTIONS)?;
         let routes = db.mirror(Routes::default).follow(&subscriptions, Routes::apply).start().wait()?;
         Ok(Router { subscriptions, routes })

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use aidb::replicated::{Cluster, Data, Platform, Replicated, Scan, View};
+use aidb::replicated::{Cluster, Data, Replicated, Scan, View};
 use aidb::{Error, ErrorKind, Options, Result, Value};
 
 const JOBS: &str = "queue/job/";
@@ -73,7 +73,7 @@ pub(crate) fn with_commands(cluster: Cluster) -> Cluster {
 }
 
 /// Runs jobs until all workers together have finished `count`. A service would go on for ever.
-pub(crate) fn work<P: Platform>(db: &Replicated<P>, count: usize, run: impl Fn(&str) -> String) -> Result<()> {
+pub(crate) fn work(db: &Replicated, count: usize, run: impl Fn(&str) -> String) -> Result<()> {
     loop {
         let view = db.snapshot()?;
         if first_free(view.prefix(JOBS), |key| view.get(key))?.is_some() {

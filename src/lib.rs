@@ -31,10 +31,10 @@
 //! |---|---|
 //! | Open a database | [`DB::builder`] |
 //! | Store your own types | [`MapDef`], then [`AsyncMap`] or [`Map`] |
-//! | Change a type, or look values up by a field | [`Engine::migrate`], [`Index`] |
-//! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`Engine::try_transact`] |
+//! | Change a type, or look values up by a field | [`DB::migrate`], [`Index`] |
+//! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`DB::try_transact`] |
 //! | Write several entries atomically | [`WriteBatch::map`] |
-//! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`Engine::snapshot`] |
+//! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`DB::snapshot`] |
 //! | React to changes | [`AsyncMap::watch`] or [`Watcher`] |
 //! | Understand ordering and cancellation | [`async_db`] |
 //! | Store bytes, or use a merge operator | [`AsyncKeyspace`] or [`Keyspace`] |
@@ -76,15 +76,15 @@ pub use aidb_engine::Postcard;
 pub use aidb_engine::Unchecked;
 pub use aidb_engine::{
     AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap, AsyncWatcher, Builder, CheckpointReport, ColdStorage,
-    CommitInfo, CompactionPause, CompactionStyle, Compression, CorruptValue, Cursor, DB, DbIterator, Durability,
-    Engine, Entry, Error, ErrorKind, Index, IndexedMap, IngestBatch, IntegrityReport, KeyIterator, KeyRing, Keyspace,
-    KeyspaceOptions, KeyspaceStatistics, Map, MapDef, MergeOperator, Options, Plain, PrefixFilter, ReadOnly, Readable,
-    Release, RepairOptions, RepairReport, Result, Savepoint, SeqNum, Sequence, Snapshot, Statistics, Transaction,
-    TransactionOptions, Value, Verified, WatchEvent, Watcher, WriteBatch, WriteOptions, buggify, key_enum, key_newtype,
-    repair, sometimes,
+    CommitInfo, CompactionPause, CompactionStyle, Compression, CorruptValue, Cursor, DB, DbIterator, Durability, Entry,
+    Error, ErrorKind, Index, IndexedMap, IngestBatch, IntegrityReport, KeyIterator, KeyRing, Keyspace, KeyspaceOptions,
+    KeyspaceStatistics, Map, MapDef, MergeOperator, Options, Plain, PrefixFilter, ReadOnly, Readable, Release,
+    RepairOptions, RepairReport, Result, Savepoint, SeqNum, Sequence, Snapshot, Statistics, Transaction,
+    TransactionOptions, Value, Verified, WatchEvent, Watcher, WriteBatch, WriteOptions, key_enum, key_newtype, repair,
 };
 #[cfg(feature = "async")]
 pub use aidb_engine::{CompactionConfig, LSMStorageEngine, async_aof, storage_engine};
+pub use aidb_env::{buggify, sometimes};
 
 /// Compiles the examples in the README and the library manual as doctests.
 #[cfg(doctest)]

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
 /// The directories of the crates below `aidb` and `aikv`.
-const LOWER_CRATES: &[&str] = &["src/engine", "src/redis", "src/consensus"];
+const LOWER_CRATES: &[&str] = &["src/engine", "src/env", "src/redis", "src/consensus"];
 
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
@@ -115,7 +115,9 @@ fn with_crate_paths(line: &str) -> String {
 /// simulator.
 fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     let module = in_crate(&source.path).split(['/', '.']).next().unwrap_or_default();
-    if ["lib", "library", "precompiled"].contains(&module) || source.path.starts_with("src/server/bin/") {
+    if ["lib", "library"].contains(&module)
+        || ["src/env/", "src/server/bin/"].iter().any(|dir| source.path.starts_with(dir))
+    {
         return Vec::new();
     }
     let Some(layer) = layers.iter().find(|layer| layer.module == module) else {
@@ -169,7 +171,7 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     }
     // The root re-exports these names. Its other items depend on every layer.
     let home = |name: &str| match name {
-        "Failure" | "Outcome" | "HAS_HANDLER_BUGS" => "model",
+        "Failure" | "Outcome" => "model",
         "Class" | "Command" | "CommandFn" | "Context" | "Ctx" | "Databases" | "Plan" => "db",
         _ => "transfer",
     };
@@ -293,23 +295,24 @@ fn raw_codecs(source: &Source) -> Vec<String> {
 
 /// Only the OS environment may use thread-locals, because the simulator's fibers would share them.
 fn thread_locals(source: &Source) -> Vec<String> {
-    let exempt = source.path == "src/engine/env/std.rs" || source.path.ends_with("tests.rs");
+    let exempt = source.path == "src/env/thread_locals.rs" || source.path.ends_with("tests.rs");
     let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
     let found = lines.filter(|(_, line)| line.contains(concat!("thread_local", "!")));
-    found.map(|(number, _)| format!("{}:{}: thread-local outside of StdEnv", source.path, number + 1)).collect()
+    found.map(|(number, _)| format!("{}:{}: thread-local outside of src/env", source.path, number + 1)).collect()
 }
 
-/// The server must reach its host through `host.rs`, so that the simulator can replay it. Unix sockets are exempt.
+/// The server must reach its host through `Runtime`, so that the simulator can replay it. Unix sockets are exempt.
 fn around_the_host(source: &Source) -> Vec<String> {
-    let is_host = source.path == "src/server/host.rs" || source.path.starts_with("src/server/bin/");
-    if is_host || source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
+    if source.path.starts_with("src/server/bin/")
+        || source.path.ends_with("tests.rs")
+        || source.path.contains("/tests/")
+    {
         return Vec::new();
     }
 
-    // Generic code may name the real host as a default type parameter.
-    let is_generic = !source.path.starts_with("src/server");
     let of_tokio = ["time", "net", "task", "spawn", "runtime", "signal"].map(|part| format!("tokio::{part}"));
-    let others = ["StdEnv", "socket2", "watch::", "to_socket_addrs", "blocking_send", "blocking_recv", "blocking_lock"];
+    let others =
+        ["Env::os", "socket2", "watch::", "to_socket_addrs", "blocking_send", "blocking_recv", "blocking_lock"];
     let lines: Vec<&str> = source.text.split("\nmod tests {").next().unwrap().lines().collect();
     let code = || lines.iter().enumerate().filter(|(_, line)| !is_comment(line));
     let offence = |(number, line): (usize, &&str)| {
@@ -318,38 +321,23 @@ fn around_the_host(source: &Source) -> Vec<String> {
         // The replicated map has its own `watch` module, which is unrelated to tokio's channel.
         let is_own = |path: &str| line.contains(&format!("{path}watch::"));
         let is_own_watch = ["super::", "replicated::", "typed::", "pub use "].into_iter().any(is_own);
-        let is_allowed = |name: &str| {
-            line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic || name == "watch::" && is_own_watch
-        };
+        let is_allowed = |name: &str| line.contains("tokio::net::Unix") || name == "watch::" && is_own_watch;
         let named = names.find(|name| line.contains(name) && !is_allowed(name));
         let what = named.or(is_unbiased.then_some("a select! without `biased;`"))?;
-        Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))
+        Some(format!("{}:{}: {what} breaks replay; see src/consensus/runtime", source.path, number + 1))
     };
     code().filter_map(offence).collect()
 }
 
-/// A planted bug must be a `planted!` statement. Other code may only forward the query, as `.planted(name)`.
+/// A planted bug must be a `planted!` statement, which can be deleted without touching any other line.
 fn planted_forms(source: &Source) -> Vec<String> {
-    let exempt = source.path == "src/engine/env/planted.rs";
-    let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
-    let mut function = "";
-    let offence = |(number, line): (usize, &str)| {
-        function = if line.contains("fn planted(") {
-            "planted"
-        } else if line.contains("fn ") {
-            ""
-        } else {
-            function
-        };
-
-        let passes_on = line.contains(".planted(name)") && (function == "planted" || line.contains("|name|"));
-        let is_statement = line.trim_start().starts_with("planted!(");
-        let is_other = (line.contains(".planted(") && !passes_on) || (line.contains("planted!(") && !is_statement);
-        is_other.then(|| {
-            format!("{}:{}: write a planted bug as `planted!(env, \"name\" => what);`", source.path, number + 1)
-        })
+    let is_other = |line: &str| {
+        line.contains("::planted(") || line.contains("planted!(") && !line.trim_start().starts_with("planted!(")
     };
-    lines.filter_map(offence).collect()
+    let is_exempt = source.path.starts_with("src/env/");
+    let found = (1..).zip(source.text.lines()).filter(|(_, line)| !is_exempt && !is_comment(line) && is_other(line));
+    let advice = "write a planted bug as `planted!(\"name\" => what);`";
+    found.map(|(number, _)| format!("{}:{number}: {advice}", source.path)).collect()
 }
 
 /// Finds `tracing` macros, and imports that could hide one. Their target would be `aidb_engine::..` instead of
@@ -721,7 +709,7 @@ fn a_type_name_has_one_meaning() {
 }
 
 #[test]
-fn only_std_env_uses_thread_locals() {
+fn only_the_os_env_uses_thread_locals() {
     hold(&["src"], thread_locals);
 }
 
@@ -845,11 +833,8 @@ fn every_workflow_job_has_a_timeout() {
 #[test]
 fn cargo_run_starts_the_server() {
     let manifest = |dir: &&str| fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-    let all: String = [".", "src/server", "sim", "sim/node", "sim/workloads", "tests/front"]
-        .iter()
-        .chain(LOWER_CRATES)
-        .map(manifest)
-        .collect();
+    let all: String =
+        [".", "src/server", "sim", "sim/workloads", "tests/front"].iter().chain(LOWER_CRATES).map(manifest).collect();
     let named: Vec<&str> = all.lines().filter(|line| line.starts_with("default-run")).collect();
     assert_eq!(named, ["default-run = \"aikv\""]);
 }
@@ -857,7 +842,7 @@ fn cargo_run_starts_the_server() {
 #[test]
 fn every_corpus_file_is_used() {
     let code: String =
-        sources(&["tests", "sim/workloads/tests", "sim/node", "src"]).into_iter().map(|source| source.text).collect();
+        sources(&["tests", "sim/workloads/tests", "src"]).into_iter().map(|source| source.text).collect();
     let targets = fs::read_to_string(root().join("fuzz/Cargo.toml")).unwrap_or_default();
     // Cache the results, because searching all code is slow and most files need the same word.
     let mut known = BTreeMap::new();
@@ -900,17 +885,17 @@ fn no_large_blobs() {
 fn rules_detect_violations() {
     let planted = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
     let table = layers_of(
-        "## Layers\n| 0 | `src/engine/base` | - | codecs |\n| 1 | `src/engine/env` | base | disk |\n| 3 | `src/engine/lsm.rs` | base, env | engine |",
+        "## Layers\n| 0 | `src/engine/base` | - | codecs |\n| 1 | `src/engine/log` | base | disk |\n| 3 | `src/engine/lsm.rs` | base, log | engine |",
     );
     let layers = |path: &str, text: &str| layers(&planted(path, text), &table).len();
-    assert_eq!(layers("src/engine/env/x.rs", "use crate::lsm::DB;"), 1);
+    assert_eq!(layers("src/engine/log/x.rs", "use crate::lsm::DB;"), 1);
     assert_eq!(
-        layers("src/engine/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"),
+        layers("src/engine/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::log::Log;"),
         0
     );
     assert_eq!(layers("src/engine/lsm/x.rs", "use aidb_sim::World;"), 1);
     assert_eq!(layers("src/engine/lsm/mod.rs", "//! Layer 2: the engine."), 1);
-    assert_eq!(layers("src/engine/env/x.rs", "use aidb_engine::lsm::DB;"), 1);
+    assert_eq!(layers("src/engine/log/x.rs", "use aidb_engine::lsm::DB;"), 1);
     assert_eq!(layers("src/consensus/new.rs", ""), 1);
     let events = "tracing::warn!();\nuse tracing::info;\nlogging::warn!(a = tracing::field::Empty);";
     assert_eq!(direct_tracing(&planted("src/engine/x.rs", events)).len(), 2);
@@ -918,7 +903,7 @@ fn rules_detect_violations() {
         crate_globs(&planted(
             "src/lib.rs",
             "pub use aidb_engine::*;
-use aidb_engine::env::*;"
+use aidb_engine::log::*;"
         ))
         .len(),
         1
@@ -934,12 +919,12 @@ use aidb_engine::env::*;"
     assert_eq!(command_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `files` | a |\n| `core` | b |\n| `handles` | c |");
     let upwards =
-        planted("src/engine/lsm/files/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
+        planted("src/engine/lsm/files/x.rs", "use crate::lsm::DB;\nuse crate::lsm::core::A;\nuse super::y::B;");
     assert_eq!(engine_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `base` | a |\n| `check` | b |\n| `profile` | c |");
     let upwards = planted("sim/workloads/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
     assert_eq!(simulator_layers(&upwards, &rows, "\npub use base::B;\npub use profile::C;").len(), 2);
-    let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
+    let forms = "planted!(\"a\" => return);\nif !hooks::planted(\"b\") {\nlet c = planted!(\"c\" => 1);";
     assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);
     assert_eq!(openings(&planted("src/x.rs", &"//! a\n".repeat(61))).len(), 1);

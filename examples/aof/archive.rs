@@ -3,7 +3,7 @@
 
 use aidb::aof::archive::FilesystemArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ pub(crate) fn run() -> aidb::Result<()> {
     let _ = std::fs::remove_dir_all(&dir);
 
     // Any mounted directory works; `aof_s3` shows the same with S3.
-    let storage = FilesystemArchiveStorage::new(StdEnv, dir.join("archive"))?;
+    let storage = FilesystemArchiveStorage::new(Env::current(), dir.join("archive"))?;
     let archive = ArchiveConfig { local_segments: 1, ..ArchiveConfig::new(Arc::new(storage)) };
     let config = AofConfig::builder().segment_bytes(1 << 20).archive(archive).compression_level(3).build()?;
-    let (aof, _) = Aof::open(StdEnv, dir.join("log"), config)?;
+    let (aof, _) = Aof::open(Env::current(), dir.join("log"), config)?;
     for number in 1..=10_000 {
         let _ticket = aof.append(format!("measurement {number:0500}").as_bytes())?;
     }

@@ -4,7 +4,7 @@
 use aidb::aof::KeyRing;
 use aidb::aof::archive::FilesystemArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     let old = (1, [1; 32]);
     let new = (2, [2; 32]);
     let config = |keys: KeyRing| -> aidb::Result<AofConfig> {
-        let storage = FilesystemArchiveStorage::new(StdEnv, dir.join("archive"))?;
+        let storage = FilesystemArchiveStorage::new(Env::current(), dir.join("archive"))?;
         // Archived segments are compressed first, then encrypted, in blocks that can be read separately.
         let archive = ArchiveConfig::new(Arc::new(storage));
         AofConfig::builder().encryption(keys).archive(archive).compression_level(9).build()
@@ -27,12 +27,12 @@ pub(crate) fn run() -> aidb::Result<()> {
 
     let log = dir.join("log");
 
-    let (aof, _) = Aof::open(StdEnv, &log, config(KeyRing::new(1, [old])?)?)?;
+    let (aof, _) = Aof::open(Env::current(), &log, config(KeyRing::new(1, [old])?)?)?;
     aof.append_sync(SECRET)?;
     aof.close()?;
 
     // Rotation: the new key is current, and the old one remains for its existing data.
-    let (aof, _) = Aof::open(StdEnv, &log, config(KeyRing::new(2, [old, new])?)?)?;
+    let (aof, _) = Aof::open(Env::current(), &log, config(KeyRing::new(2, [old, new])?)?)?;
     aof.append_sync(SECRET)?;
     aof.seal()?;
     let same = aof.cursor(CursorStart::First)?.all(|record| record.is_ok_and(|record| record.bytes == SECRET));
@@ -40,9 +40,10 @@ pub(crate) fn run() -> aidb::Result<()> {
     aof.close()?;
 
     println!("files that show the record: {}", shows(&dir, SECRET));
-    let missing = Aof::open(StdEnv, &log, config(KeyRing::new(2, [new])?)?).map(|_| ()).unwrap_err();
+    let missing = Aof::open(Env::current(), &log, config(KeyRing::new(2, [new])?)?).map(|_| ()).unwrap_err();
     println!("without the old key: {missing}");
-    let wrong = Aof::open(StdEnv, &log, config(KeyRing::new(2, [old, (2, [3; 32])])?)?).map(|_| ()).unwrap_err();
+    let wrong =
+        Aof::open(Env::current(), &log, config(KeyRing::new(2, [old, (2, [3; 32])])?)?).map(|_| ()).unwrap_err();
     println!("with a wrong key: {wrong}");
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! The metrics of a log, as numbers and for Prometheus. Run with `cargo run --example aof metrics`.
 
 use aidb::aof::{Aof, AofConfig, FlushStrategy};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 
 pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-metrics");
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Batched(500)).build()?;
-    let (aof, _) = Aof::open(StdEnv, &dir, config)?;
+    let (aof, _) = Aof::open(Env::current(), &dir, config)?;
     for number in 0..10_000 {
         let _ticket = aof.append(format!("order {number}").as_bytes())?;
     }

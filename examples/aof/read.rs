@@ -3,13 +3,13 @@
 
 use aidb::aof::LogError;
 use aidb::aof::{Aof, AofConfig, CursorStart, Until};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 
 pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-read");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);
-    let (aof, _) = Aof::open(StdEnv, &dir, AofConfig::default())?;
+    let (aof, _) = Aof::open(Env::current(), &dir, AofConfig::default())?;
     for number in 1..=10 {
         aof.append_tagged(number % 2, format!("event {number}").as_bytes())?.wait()?;
     }
@@ -22,8 +22,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     println!("record 11: {missing}");
 
     // A cursor starts at an id, a position in the log, or a time, and ends at the given bound.
-    let ids =
-        |cursor: aidb::aof::Cursor<StdEnv>| cursor.map(|record| Ok(record?.id)).collect::<aidb::Result<Vec<u64>>>();
+    let ids = |cursor: aidb::aof::Cursor| cursor.map(|record| Ok(record?.id)).collect::<aidb::Result<Vec<u64>>>();
     println!("from id 4, three of them: {:?}", ids(aof.cursor(CursorStart::Id(4))?.until(Until::Count(3)))?);
     println!(
         "from the position of 3, before 6: {:?}",

@@ -2,12 +2,12 @@
 #![allow(clippy::disallowed_methods, reason = "threads of its own, outside the log")]
 
 use aidb::aof::{Aof, AofConfig, CursorStart, Until};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use std::time::Duration;
 
 pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-tail");
-    let (aof, _) = Aof::open(StdEnv, &dir, AofConfig::default())?;
+    let (aof, _) = Aof::open(Env::current(), &dir, AofConfig::default())?;
     let first = aof.next_id();
 
     std::thread::scope(|threads| {
@@ -30,7 +30,7 @@ pub(crate) fn run() -> aidb::Result<()> {
 
     // Another process reads beside the writer: it takes no lock and changes nothing. It learns that a record is durable with the next
     // append, or a second later.
-    let outside = Aof::open_read_only(StdEnv, &dir, AofConfig::default())?;
+    let outside = Aof::open_read_only(Env::current(), &dir, AofConfig::default())?;
     let count = outside.cursor(CursorStart::Id(first))?.count();
     println!("{count} of 5 records seen from outside at once");
     let count = outside.cursor(CursorStart::Id(first))?.follow(true).until(Until::Count(5)).count();

@@ -1,14 +1,14 @@
 //! Appends to a log, and waits until records are durable. Run with `cargo run --example aof tickets`.
 
 use aidb::aof::{Aof, AofConfig, FlushStrategy};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 
 pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-tickets");
     // The strategy defines when the log syncs by itself: here after 1,000 records or 50 ms, whichever comes first.
     let strategy = FlushStrategy::BatchedOrPeriodic { records: 1000, ms: 50 };
     let config = AofConfig::builder().flush_strategy(strategy).build()?;
-    let (aof, report) = Aof::open(StdEnv, &dir, config)?;
+    let (aof, report) = Aof::open(Env::current(), &dir, config)?;
     println!("{} segments found, the next record has id {}", report.log.segments, aof.next_id());
 
     // An append returns at once; its ticket contains the position of the record.
@@ -42,7 +42,7 @@ pub(crate) fn run() -> aidb::Result<()> {
 
 /// A ticket is also a future: tasks wait without blocking their thread, under any runtime.
 #[cfg(feature = "async")]
-fn wait_in_a_task(aof: &Aof<StdEnv>) -> aidb::Result<()> {
+fn wait_in_a_task(aof: &Aof) -> aidb::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without timers or sockets");
     runtime.block_on(async {
         let tickets = (0..100).map(|number| aof.append(format!("task {number}").as_bytes()));

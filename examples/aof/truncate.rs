@@ -4,7 +4,7 @@
 
 use aidb::aof::LogError;
 use aidb::aof::{Aof, AofConfig, Retention};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
@@ -15,7 +15,7 @@ pub(crate) fn run() -> aidb::Result<()> {
     let _ = std::fs::remove_dir_all(&dir);
     // Space is freed in whole segments, so these are small.
     let config = AofConfig::builder().segment_bytes(SEGMENT_BYTES).build()?;
-    let (aof, _) = Aof::open(StdEnv, &dir, config)?;
+    let (aof, _) = Aof::open(Env::current(), &dir, config)?;
     for number in 0..10_000 {
         let _ticket = aof.append(format!("{number:01000}").as_bytes())?;
     }

@@ -1,8 +1,7 @@
 //! The HTTP routes and storage of the user service.
 //!
-//! The code is generic over the environment and the listener, so that the simulator can crash-test it unchanged.
+//! The code is generic over the listener, so that the simulator can crash-test it unchanged.
 
-use aidb::env::Env;
 use aidb::{AsyncDb, AsyncIndexedMap, AsyncMap, Index, MapDef, Plain};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -76,23 +75,23 @@ impl IntoResponse for AppError {
 
 /// The database and its maps. Every request gets a cheap clone.
 #[derive(Clone)]
-pub(crate) struct Store<E: Env> {
-    pub(crate) db: AsyncDb<E>,
-    pub(crate) users: AsyncIndexedMap<u64, User, aidb::Json, E>,
-    pub(crate) last_id: AsyncMap<(), u64, Plain, E>,
+pub(crate) struct Store {
+    pub(crate) db: AsyncDb,
+    pub(crate) users: AsyncIndexedMap<u64, User, aidb::Json>,
+    pub(crate) last_id: AsyncMap<(), u64, Plain>,
 }
 
-impl<E: Env> Store<E> {
-    pub(crate) async fn open(db: AsyncDb<E>) -> aidb::Result<Store<E>> {
+impl Store {
+    pub(crate) async fn open(db: AsyncDb) -> aidb::Result<Store> {
         let users = db.migrate(USERS).with(BY_EMAIL).open().await?;
         Ok(Store { users, last_id: db.map(LAST_ID).await?, db })
     }
 }
 
 /// Serves requests until `shutdown` completes, lets those in progress finish, and closes the database.
-pub(crate) async fn serve<E: Env>(
+pub(crate) async fn serve(
     listener: impl Listener<Addr: std::fmt::Debug>,
-    db: AsyncDb<E>,
+    db: AsyncDb,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let store = Store::open(db.clone()).await?;
@@ -100,7 +99,7 @@ pub(crate) async fn serve<E: Env>(
     Ok(db.close().await?)
 }
 
-pub(crate) fn router<E: Env>(store: Store<E>) -> Router {
+pub(crate) fn router(store: Store) -> Router {
     Router::new()
         .route("/users", get(list_users).post(create_user))
         .route("/users/{id}", get(get_user).delete(delete_user))
@@ -109,8 +108,8 @@ pub(crate) fn router<E: Env>(store: Store<E>) -> Router {
 }
 
 /// Assigns the ID and writes the user in one transaction, which the unique index fails if the address is taken.
-async fn create_user<E: Env>(
-    State(store): State<Store<E>>,
+async fn create_user(
+    State(store): State<Store>,
     Json(new): Json<NewUser>,
 ) -> Result<(StatusCode, Json<User>), AppError> {
     if !new.email.contains('@') || new.email.len() > EMAIL_BYTES_MAX {
@@ -130,7 +129,7 @@ async fn create_user<E: Env>(
     Ok((StatusCode::CREATED, Json(user)))
 }
 
-async fn delete_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>) -> Result<StatusCode, AppError> {
+async fn delete_user(State(store): State<Store>, Path(id): Path<u64>) -> Result<StatusCode, AppError> {
     let Store { db, users, .. } = store;
     db.try_transact(move |tx| {
         tx.map(&users).get(&id)?.ok_or(AppError::NotFound)?;
@@ -140,22 +139,16 @@ async fn delete_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>)
     .await
 }
 
-async fn get_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>) -> Result<Json<User>, AppError> {
+async fn get_user(State(store): State<Store>, Path(id): Path<u64>) -> Result<Json<User>, AppError> {
     store.users.get(&id).await?.map(Json).ok_or(AppError::NotFound)
 }
 
-async fn find_by_email<E: Env>(
-    State(store): State<Store<E>>,
-    Path(email): Path<String>,
-) -> Result<Json<User>, AppError> {
+async fn find_by_email(State(store): State<Store>, Path(email): Path<String>) -> Result<Json<User>, AppError> {
     let (_, user) = store.users.by(BY_EMAIL).get(&email).await?.ok_or(AppError::NotFound)?;
     Ok(Json(user))
 }
 
-async fn list_users<E: Env>(
-    State(store): State<Store<E>>,
-    Query(query): Query<PageQuery>,
-) -> Result<Json<Page>, AppError> {
+async fn list_users(State(store): State<Store>, Query(query): Query<PageQuery>) -> Result<Json<Page>, AppError> {
     let limit = query.limit.unwrap_or(PAGE_LEN_MAX).clamp(1, PAGE_LEN_MAX);
     let mut scan = match query.after {
         Some(id) => store.users.after(&id),

@@ -29,7 +29,7 @@ pub fn manifest(input: &[u8]) {
     let mut rest = input;
     let mut kind = FrameKind::Rewrite;
     let opened =
-        Log::open(env.clone(), dir, LogOptions { segment_bytes: 256 << 10, ..LogOptions::default() }, &mut |_| Ok(()));
+        Log::open(env.env(), dir, LogOptions { segment_bytes: 256 << 10, ..LogOptions::default() }, &mut |_| Ok(()));
     let (log, _) = opened.expect("an empty directory");
     while let Some((&len, after)) = rest.split_first() {
         let (payload, after) = after.split_at((len as usize).min(after.len()));
@@ -42,12 +42,12 @@ pub fn manifest(input: &[u8]) {
     }
     log.close().expect("a disk without faults");
     drop(log);
-    match Manifest::open(env.clone(), store) {
+    match Manifest::open(env.env(), store) {
         Ok((manifest, existed)) => {
             let state = manifest.state();
             manifest.close().expect("a disk without faults");
             drop(manifest);
-            let (again, still) = Manifest::open(env, store).expect("failed to reopen the manifest");
+            let (again, still) = Manifest::open(env.env(), store).expect("failed to reopen the manifest");
             assert_eq!((again.state(), still), (state, existed), "the state changed after reopening");
         }
         Err(error) => {

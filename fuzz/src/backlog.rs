@@ -33,15 +33,15 @@ pub fn backlog(input: &[u8]) {
     let env = TestEnv::in_memory();
     let dir = Path::new("/backlog");
     let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
-    let (log, _) = Log::open(env.clone(), dir, options, &mut |_| Ok(())).expect("a new log");
+    let (log, _) = Log::open(env.env(), dir, options, &mut |_| Ok(())).expect("a new log");
     for StoredFrame { is_meta, payload } in frames.into_iter().filter(|frame| !frame.payload.is_empty()) {
         let kind = if is_meta { FrameKind::Meta } else { FrameKind::Data };
         let tag = crc32(&[], &[&ID.0]);
         log.append(&Append { kind, count: 0, first_id: Some(0), tag, parts: &[payload] }).expect("memory takes all");
     }
     log.close().expect("memory takes all");
-    let stream = Arc::new(Stream::new(|_| false));
-    stream.keep_on_disk(move || DiskBacklog::open(env.clone(), dir, 64, LogOptions::default()));
+    let stream = Arc::new(Stream::default());
+    stream.keep_on_disk(move || DiskBacklog::open(env.env(), dir, 64, LogOptions::default()));
     stream.prepare(offset, Some(&History::new(ID)));
     stream.begin(History::new(ID), StreamPosition { offset, database: 0 });
     for _ in 0..2 {

@@ -1,7 +1,6 @@
 //! Backup manifests and logs: decoded data round-trips, and does not decode as part of another backup.
 
 use aidb_engine::backup::{list_in, restore_in, verify_in};
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::log::test_env::TestEnv;
 use aidb_engine::lsm::ops::backup::format::{Manifest, seal};
 use aidb_redis::repository::format::{BackupManifest, frame, frame_with_settings};

@@ -3,7 +3,7 @@
 //!
 //! The parser targets reuse their databases across inputs, and stop early if the first command rejects the input.
 
-use aidb_engine::env::{Mutex, StdEnv};
+use aidb_env::{Env, Mutex};
 use aidb_redis::command::bloom::format::Chain;
 use aidb_redis::command::db::Executed;
 use aidb_redis::command::json::format::Link;
@@ -23,13 +23,13 @@ const USES: &str = "dump k\nmemory usage k\ncopy k c\nget k\nappend k x\nlrange 
                     zrange k 0 -1 withscores\nzpopmin k\nxinfo stream k full\nxadd k * f v\nxtrim k maxlen 1\nxautoclaim k g c 0 0\n\
                     json.get k $..*\nbf.add k a\nbf.scandump k 1\ndel k";
 
-fn open() -> Databases<StdEnv> {
-    Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("an in-memory commit failed")
+fn open() -> Databases {
+    Databases::open(Arc::new(MemoryStore::new().in_place()), 2).expect("an in-memory commit failed")
 }
 
 /// Executes the request `parse`. If it succeeds, runs `go_on` and then deletes the keys `k` and `c`.
-fn if_accepted(parse: &[&[u8]], go_on: impl FnOnce(&Databases<StdEnv>)) {
-    static SHARED: LazyLock<Mutex<StdEnv, Databases<StdEnv>>> = LazyLock::new(|| Mutex::<StdEnv, _>::new(open()));
+fn if_accepted(parse: &[&[u8]], go_on: impl FnOnce(&Databases)) {
+    static SHARED: LazyLock<Mutex<Databases>> = LazyLock::new(|| Mutex::new(open()));
     let databases = SHARED.lock();
     if execute(&databases, parse, 1) {
         go_on(&databases);
@@ -44,7 +44,7 @@ fn is_huge(args: &[&[u8]]) -> bool {
 }
 
 /// Executes one request at `now_ms` if it names a data command, and returns whether it succeeded.
-fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
+fn execute(databases: &Databases, args: &[&[u8]], now_ms: u64) -> bool {
     let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return false };
     let mut plan = Plan::new();
     let mut out = Encoder::new(Protocol::Resp3);
@@ -62,7 +62,7 @@ fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
 }
 
 /// Executes each line of `text` as a space-separated request, advancing the clock by 100 ms each time.
-fn execute_lines(databases: &Databases<StdEnv>, text: &[u8]) {
+fn execute_lines(databases: &Databases, text: &[u8]) {
     for (line, now_ms) in text.split(|byte| *byte == b'\n').zip((1_000_000..).step_by(100)) {
         execute(databases, &line.split(|byte| *byte == b' ').collect::<Vec<_>>(), now_ms);
     }
@@ -186,7 +186,7 @@ pub fn master(input: &[u8]) {
     databases.lead(id).expect("an in-memory commit failed");
     let term = databases.follow(Some(("master".to_owned(), 1)), id).expect("an in-memory commit failed");
     let targets = [Target { group: 0, databases: &databases, term }];
-    let mut applier = StreamApplier::new(&StdEnv, 1, &targets, find_command).expect("the data has a position");
+    let mut applier = StreamApplier::new(&Env::current(), 1, &targets, find_command).expect("the data has a position");
     let mut rest = input.to_vec();
     while applier.take(&mut rest, &mut |_| Ok(())) == Ok(true) {
         if applier.may_commit() {

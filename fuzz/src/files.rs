@@ -2,14 +2,13 @@
 
 use aidb_engine::aof::record::format::Records;
 use aidb_engine::base::checksum::crc32;
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::log::test_env::TestEnv;
 use aidb_engine::lsm::cold::format::Mark;
 use aidb_engine::lsm::crypt::format::KeyHeader;
 use aidb_engine::lsm::identity::format::{Identity, decode_owners, encode_owners};
 use aidb_engine::lsm::ops::repair::repair_in;
 use aidb_engine::lsm::ttl::format as ttl;
-use aidb_engine::{Durability, Engine, KeyRing, Options, RepairOptions};
+use aidb_engine::{DB, Durability, KeyRing, Options, RepairOptions};
 use arbitrary::{Arbitrary, Unstructured};
 use std::path::{Path, PathBuf};
 
@@ -82,7 +81,7 @@ pub fn damaged(input: &[u8]) {
         background_threads: 1,
         ..options
     };
-    let db = Engine::open_in(env.clone(), dir, options.clone()).expect("a new engine");
+    let db = DB::open_in(env.env(), dir, options.clone()).expect("a new engine");
     for key in 0..KEYS {
         db.put([key * 7 % KEYS], value(key * 7 % KEYS)).expect("memory takes all");
         if key % 10 == 9 {
@@ -93,13 +92,13 @@ pub fn damaged(input: &[u8]) {
     for corruption in corruptions.into_iter().take(8) {
         damage(&env, dir, corruption);
     }
-    if let Ok(view) = Engine::open_read_only_in(env.clone(), dir, options.clone()) {
+    if let Ok(view) = DB::open_read_only_in(env.env(), dir, options.clone()) {
         for entry in view.iter().map_while(Result::ok) {
             assert_eq!(entry.value, value(entry.key[0]));
         }
     }
     if repair_in(&env, dir, RepairOptions { dry_run: false, options: options.clone() }).is_ok() {
-        let db = Engine::open_in(env, dir, options).expect("a repaired engine opens");
+        let db = DB::open_in(env.env(), dir, options).expect("a repaired engine opens");
         for entry in db.iter().map(|entry| entry.expect("a repaired engine is readable")) {
             assert_eq!(entry.value, value(entry.key[0]));
         }

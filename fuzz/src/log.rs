@@ -110,9 +110,9 @@ fn fix_frames(header: &SegmentHeader, key: Option<&SegmentKey>, frames: &mut [u8
 
 type Kept = (Lsn, Lsn, FrameKind, u16, u64, u32, Vec<u8>);
 
-fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb_engine::Result<(Log<TestEnv>, Vec<Kept>)> {
+fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb_engine::Result<(Log, Vec<Kept>)> {
     let mut frames: Vec<Kept> = Vec::new();
-    let (log, report) = Log::open(env.clone(), dir, options.clone(), &mut |frame| {
+    let (log, report) = Log::open(env.env(), dir, options.clone(), &mut |frame| {
         let lsn = frame.lsn;
         let end = frame.end;
         let kind = frame.kind;

@@ -4,8 +4,8 @@ use aidb_consensus::cluster;
 use aidb_consensus::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
 use aidb_consensus::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
 use aidb_engine::Options;
-use aidb_engine::env::{Mutex, Net, NodeId, StdEnv};
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::{Mutex, Net, NodeId};
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
 use std::path::Path;
@@ -18,7 +18,7 @@ const CONFIG: NodeConfig = NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, l
 
 /// The messages that the node has sent.
 #[derive(Default)]
-struct Sent(Mutex<StdEnv, Vec<Message>>);
+struct Sent(Mutex<Vec<Message>>);
 
 impl Net for Sent {
     fn send(&self, _: NodeId, bytes: Bytes) {
@@ -28,10 +28,10 @@ impl Net for Sent {
 }
 
 /// Opens a cluster node only to use its store, without running Raft.
-fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
+fn open_store(env: &TestEnv) -> cluster::Node {
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let net = Arc::new(Sent::default());
-    cluster::Node::open(env.clone(), Path::new("/node"), options, (1, 0), CONFIG, net, aidb_redis::command::need_of_key)
+    cluster::Node::open(env.env(), Path::new("/node"), options, (1, 0), CONFIG, net, aidb_redis::command::need_of_key)
         .expect("a new node")
 }
 
@@ -115,7 +115,7 @@ pub fn node(input: &[u8]) {
     let sent = Arc::new(Sent::default());
     let owner = open_store(&env);
     let node =
-        Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()], 0, None).expect("a new node");
+        Node::open(env.env(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()], 0, None).expect("a new node");
     let deliver = |message: &Message| {
         let mut bytes = Vec::new();
         put_message(&mut bytes, GROUP, message);

@@ -1,6 +1,6 @@
 //! An in-process, in-memory server shared by all inputs, with one connection over an in-memory pipe.
 
-use aidb_engine::env::{Mutex, StdEnv};
+use aidb_env::Mutex;
 use aidb_redis::persistence::append_only::format::put_command;
 use aikv::config::Config;
 use aikv::{Listener, Server};
@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 const END: &str = "the end of all replies";
 
 /// Gives the server its one connection.
-struct Pipe(Mutex<StdEnv, Option<DuplexStream>>);
+struct Pipe(Mutex<Option<DuplexStream>>);
 
 impl Listener for Pipe {
     type Stream = DuplexStream;
@@ -38,16 +38,16 @@ struct Connection {
     _server: Arc<Server>,
 }
 
-static CONNECTION: LazyLock<Mutex<StdEnv, Connection>> = LazyLock::new(|| {
+static CONNECTION: LazyLock<Mutex<Connection>> = LazyLock::new(|| {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut config = Config::default();
     let (stream, other_end) = tokio::io::duplex(1 << 20);
     for (name, value) in [("engine", "memory"), ("save", "")] {
         config.set(name, value).expect("a known setting");
     }
-    let pipe = Pipe(Mutex::<StdEnv, _>::new(Some(other_end)));
+    let pipe = Pipe(Mutex::new(Some(other_end)));
     let _server = runtime.block_on(async { Server::start_on(config, vec![pipe]) }).expect("a server in memory");
-    Mutex::<StdEnv, _>::new(Connection { runtime, stream, _server })
+    Mutex::new(Connection { runtime, stream, _server })
 });
 
 /// Returns the replies to `requests`.

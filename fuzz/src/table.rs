@@ -245,7 +245,7 @@ pub fn table(input: &[u8]) {
 }
 
 /// Reads a table through every access path. If it passes verification, the results must also be correct.
-fn walk(table: &Arc<Table<TestEnv>>) {
+fn walk(table: &Arc<Table>) {
     let verified = table.verify();
     if let Ok(info) = &verified {
         assert_eq!(info, table.info(), "the verified counts differ from the footer");

@@ -1,7 +1,7 @@
 //! A cluster node's text formats: secrets, join messages, and the files that record its peers.
 
 use super::scratch::Scratch;
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use aikv::{ClusterSecrets, PeerIdentities, rewrite_joining};
 
 /// Parses `input` as a `MEMBER` file, a join request and a secret file.
@@ -21,7 +21,7 @@ pub fn cluster(input: &[u8]) {
 pub fn node_files(input: &[u8]) {
     let mut parts = input.splitn(2, |byte| *byte == 0);
     let dir = Scratch::with("node", &["NODES", "STARTS"].map(|name| (name, parts.next().unwrap_or_default())));
-    let open = || PeerIdentities::open(StdEnv, &dir.0, 1, || false).map(drop);
+    let open = || PeerIdentities::open(Env::current(), &dir.0, 1, || false).map(drop);
     match open() {
         Ok(()) => assert_eq!(open(), Ok(())),
         Err(message) => assert!(message.contains(" is damaged: "), "{message}"),

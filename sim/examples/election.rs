@@ -6,9 +6,9 @@
 //! Each node votes for the first candidate that asks, and the node with a majority becomes the owner. Messages can be
 //! lost, duplicated or delayed, so a candidate repeats its request until every node has replied.
 
-use aidb::env::Env;
-use aidb::{Durability, Engine, Options};
-use aidb_sim::{Message, SimEnv, SimNode};
+use aidb::env::planted;
+use aidb::{DB, Durability, Options};
+use aidb_sim::{Message, SimNode, Simulated};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,14 +23,14 @@ type Owner = Cell<Option<u8>>;
 /// A node and the database that stores its vote.
 struct Voter {
     node: SimNode,
-    db: Engine<SimEnv>,
+    db: DB,
 }
 
 impl Voter {
     fn open(node: &SimNode) -> aidb::Result<Voter> {
         // Bug: without a sync, a power loss can erase a vote that a candidate has already counted.
-        let durability = if node.env().planted("vote_not_synced") { Durability::Os } else { Durability::Sync };
-        let db = Engine::open_in(node.env(), "/votes", Options { durability, ..Options::default() })?;
+        let durability = if planted("vote_not_synced") { Durability::Os } else { Durability::Sync };
+        let db = DB::open("/votes", Options { durability, ..Options::default() })?;
         Ok(Voter { node: node.clone(), db })
     }
 
@@ -85,9 +85,9 @@ fn elect(node: &SimNode, owner: &Owner) -> aidb::Result<()> {
 
 /// Checks that every node has a vote on disk at the end of the run.
 #[cfg(test)]
-fn all_have_voted(disks: &[SimEnv], _: &Owner) -> aidb::Result<()> {
+fn all_have_voted(disks: &[aidb::env::Env], _: &Owner) -> aidb::Result<()> {
     for env in disks {
-        let db = Engine::open_in(env.clone(), "/votes", Options::default())?;
+        let db = DB::open_in(env.clone(), "/votes", Options::default())?;
         assert!(db.get("vote")?.is_some(), "a vote is lost");
         db.close()?;
     }

@@ -4,7 +4,7 @@
 //! uses simulated disks.
 
 use aidb::aof::{Aof, AofConfig, CursorStart};
-use aidb::env::{Env, StdEnv};
+use aidb::env::{Env, planted};
 use std::collections::BTreeMap;
 
 /// Record tags: `JOB` enqueues a job, and `DONE` marks one as completed.
@@ -12,16 +12,15 @@ const JOB: u32 = 1;
 const DONE: u32 = 2;
 
 /// A durable FIFO queue. Each job runs at least once, and never again once its completion has been recorded.
-pub struct JobQueue<E: Env> {
-    env: E,
-    log: Aof<E>,
+pub struct JobQueue {
+    log: Aof,
     waiting: BTreeMap<u64, Vec<u8>>,
 }
 
-impl<E: Env> JobQueue<E> {
+impl JobQueue {
     /// Opens the queue and loads the unfinished jobs.
-    pub fn open(env: E, dir: &str) -> aidb::Result<JobQueue<E>> {
-        let (log, _) = Aof::open(env.clone(), dir, AofConfig::default())?;
+    pub fn open(dir: &str) -> aidb::Result<JobQueue> {
+        let (log, _) = Aof::open(Env::current(), dir, AofConfig::default())?;
         let mut waiting = BTreeMap::new();
         for record in log.cursor(CursorStart::First)? {
             let record = record?;
@@ -31,7 +30,7 @@ impl<E: Env> JobQueue<E> {
                 waiting.remove(&decode_id(&record.bytes));
             }
         }
-        Ok(JobQueue { env, log, waiting })
+        Ok(JobQueue { log, waiting })
     }
 
     /// Adds a job; it is durable when this returns.
@@ -45,7 +44,7 @@ impl<E: Env> JobQueue<E> {
     /// Runs the oldest waiting job. Returns `false` if the queue is empty.
     pub fn work(&mut self, work: impl FnOnce(&[u8])) -> aidb::Result<bool> {
         let Some((id, job)) = self.waiting.pop_first() else { return Ok(false) };
-        let marks_done_early = self.env.planted("done_before_work");
+        let marks_done_early = planted("done_before_work");
         if marks_done_early {
             self.log.append_tagged(DONE, &id.to_le_bytes())?.wait()?;
         }
@@ -63,7 +62,7 @@ fn decode_id(bytes: &[u8]) -> u64 {
 
 fn main() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-job-queue");
-    let mut queue = JobQueue::open(StdEnv, &dir.to_string_lossy())?;
+    let mut queue = JobQueue::open(&dir.to_string_lossy())?;
     queue.add(b"send the newsletter")?;
     while queue.work(|job| println!("{}", String::from_utf8_lossy(job)))? {}
     queue.log.close()
@@ -72,7 +71,7 @@ fn main() -> aidb::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_sim::{SimEnv, Test};
+    use aidb_sim::{Simulated, Test};
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeSet;
     use std::time::Duration;
@@ -84,8 +83,8 @@ mod tests {
         completed: RefCell<BTreeSet<u8>>,
     }
 
-    fn serve(env: &SimEnv, progress: &Progress) -> aidb::Result<()> {
-        let mut queue = JobQueue::open(env.clone(), "/jobs")?;
+    fn serve(env: &Env, progress: &Progress) -> aidb::Result<()> {
+        let mut queue = JobQueue::open("/jobs")?;
         while progress.added.get() < 20 {
             queue.add(&[progress.added.get()])?;
             progress.added.set(progress.added.get() + 1);
@@ -97,7 +96,7 @@ mod tests {
         queue.log.close()
     }
 
-    fn work(env: &SimEnv, queue: &mut JobQueue<SimEnv>, progress: &Progress) -> aidb::Result<bool> {
+    fn work(env: &Env, queue: &mut JobQueue, progress: &Progress) -> aidb::Result<bool> {
         queue.work(|job| {
             env.sleep(Duration::from_millis(3));
             env.tell(|| format!("worked on job {}", job[0]));
@@ -105,8 +104,8 @@ mod tests {
         })
     }
 
-    fn check_all_done(env: &SimEnv, progress: &Progress) -> aidb::Result<()> {
-        let queue = JobQueue::open(env.clone(), "/jobs")?;
+    fn check_all_done(_: &Env, progress: &Progress) -> aidb::Result<()> {
+        let queue = JobQueue::open("/jobs")?;
         assert!(queue.waiting.is_empty(), "{} completed jobs are queued again", queue.waiting.len());
         let skipped: Vec<u8> =
             (0..progress.added.get()).filter(|job| !progress.completed.borrow().contains(job)).collect();

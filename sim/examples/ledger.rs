@@ -3,22 +3,21 @@
 //! `cargo run -p aidb-sim --example ledger` uses the real disk, and `cargo test` uses simulated disks. To use this file
 //! as a template, copy it to `src/main.rs` in a crate with `aidb` as a dependency and `aidb-sim` as a dev-dependency.
 
-use aidb::env::{Env, StdEnv};
-use aidb::{Engine, Options, WriteBatch};
+use aidb::env::planted;
+use aidb::{DB, Options, WriteBatch};
 
 /// Stores account balances and one entry per transfer.
-pub struct Ledger<E: Env> {
-    env: E,
-    engine: Engine<E>,
+pub struct Ledger {
+    engine: DB,
 }
 
 const ACCOUNTS: [&str; 3] = ["ann", "bob", "eve"];
 const OPENING_BALANCE: u64 = 100;
 
-impl<E: Env> Ledger<E> {
+impl Ledger {
     /// Opens the ledger. If it is new, every account is given the same opening balance.
-    pub fn open(env: E, dir: &str) -> aidb::Result<Ledger<E>> {
-        let ledger = Ledger { engine: Engine::open_in(env.clone(), dir, Options::default())?, env };
+    pub fn open(dir: &str) -> aidb::Result<Ledger> {
+        let ledger = Ledger { engine: DB::open(dir, Options::default())? };
         if ledger.engine.get(ACCOUNTS[0])?.is_none() {
             let mut batch = WriteBatch::new();
             for account in &ACCOUNTS {
@@ -39,7 +38,7 @@ impl<E: Env> Ledger<E> {
 
         let mut batch = WriteBatch::new();
         batch.put(from, (from_balance - amount).to_le_bytes());
-        if self.env.planted("debit_apart_from_credit") {
+        if planted("debit_apart_from_credit") {
             self.engine.write(std::mem::replace(&mut batch, WriteBatch::new()))?;
         }
 
@@ -67,7 +66,7 @@ fn amount(value: Option<&[u8]>) -> u64 {
 
 fn main() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-ledger");
-    let ledger = Ledger::open(StdEnv, &dir.to_string_lossy())?;
+    let ledger = Ledger::open(&dir.to_string_lossy())?;
     let paid = ledger.transfer("rent", ["ann", "bob"], 30)?;
     println!("paid: {paid}; ann has {}, all have {}", ledger.balance("ann")?, ledger.total()?);
     ledger.engine.close()
@@ -76,12 +75,13 @@ fn main() -> aidb::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_sim::{SimEnv, Test};
+    use aidb::env::Env;
+    use aidb_sim::{Simulated, Test};
     use std::cell::RefCell;
 
     /// Makes thirty transfers and records the acknowledged ones in `paid`.
-    fn pay(env: &SimEnv, paid: &RefCell<Vec<String>>) -> aidb::Result<()> {
-        let ledger = Ledger::open(env.clone(), "/ledger")?;
+    fn pay(env: &Env, paid: &RefCell<Vec<String>>) -> aidb::Result<()> {
+        let ledger = Ledger::open("/ledger")?;
         while paid.borrow().len() < 30 {
             let name = paid.borrow().len().to_string();
             let accounts = [ACCOUNTS[env.below(3) as usize], ACCOUNTS[env.below(3) as usize]];
@@ -94,8 +94,8 @@ mod tests {
         ledger.engine.close()
     }
 
-    fn audit(env: &SimEnv, paid: &RefCell<Vec<String>>) -> aidb::Result<()> {
-        let ledger = Ledger::open(env.clone(), "/ledger")?;
+    fn audit(_: &Env, paid: &RefCell<Vec<String>>) -> aidb::Result<()> {
+        let ledger = Ledger::open("/ledger")?;
         assert_eq!(ledger.total()?, 300, "money was made or lost");
         for name in paid.borrow().iter() {
             assert!(ledger.engine.contains_key(format!("entry {name}"))?, "transfer {name} was lost");

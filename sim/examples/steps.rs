@@ -2,8 +2,8 @@
 //! cycles per second.
 #![allow(clippy::disallowed_methods, reason = "measures real time")]
 
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, Mutex, OpenMode, SyncKind};
-use aidb_sim::{Exit, FaultConfig, Harness, Rate, Schedule, SimEnv, WorldConfig, run};
+use aidb::env::{Mutex, OpenMode, SyncKind};
+use aidb_sim::{Exit, FaultConfig, Harness, Rate, Schedule, Simulated, WorldConfig, run};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use std::time::Instant;
 /// Runs four threads that do nothing but contend for a lock.
 fn contend_for_lock(harness: &mut Harness) {
     harness.run_process(|env| {
-        let shared = Arc::new(Mutex::<SimEnv, u64>::new(0));
+        let shared = Arc::new(Mutex::<u64>::new(0));
         let thread = |_| {
             let shared = Arc::clone(&shared);
             env.spawn_local("adder", move || {

@@ -29,11 +29,11 @@
 //! no acknowledged number is lost. The `acknowledged` counter is owned by the test body, so it survives the crashes.
 //!
 //! ```
-//! use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
-//! use aidb_sim::{Exit, FaultConfig, Rate, SimEnv, WorldConfig, run};
+//! use aidb::env::{Env, OpenMode, SyncKind, read_file};
+//! use aidb_sim::{Exit, FaultConfig, Rate, WorldConfig, run};
 //! use std::{cell::Cell, path::Path, rc::Rc};
 //!
-//! fn append(env: &SimEnv, acknowledged: &Cell<u64>) -> std::io::Result<()> {
+//! fn append(env: &Env, acknowledged: &Cell<u64>) -> std::io::Result<()> {
 //!     let path = Path::new("/db/log");
 //!     env.disk().create_dir_all(Path::new("/db"))?;
 //!     let file = match env.disk().open(path, OpenMode::ReadWrite) {
@@ -122,10 +122,9 @@ pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMo
 pub use report::page::page;
 pub use runtime::archive::SimArchive;
 pub use runtime::config::{Damage, Outcome, REPLAY, Schedule, Switch, Violation, WorldConfig};
-pub use runtime::disk::{FileContent, SimDirLock, SimDisk, SimFile};
-pub use runtime::env::SimEnv;
+pub use runtime::disk::{FileContent, SimDisk};
+pub use runtime::env::Simulated;
 pub use runtime::harness::{Exit, Harness, run};
 #[doc(hidden)]
 pub use runtime::host;
 pub use runtime::net::{Message, SimNet};
-pub use runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};

@@ -5,7 +5,7 @@
 use aidb::env::Env;
 use aidb::{DB, buggify, sometimes};
 use aidb_sim::fs::{self, File};
-use aidb_sim::{FaultConfig, REPLAY, Rate, Sim, SimEnv, SimResult, Test, spawn_blocking};
+use aidb_sim::{FaultConfig, REPLAY, Rate, Sim, SimResult, Test, spawn_blocking};
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::hint::black_box;
@@ -35,13 +35,13 @@ fn with_crashes() -> Test {
 }
 
 /// Restarts `main` on the host `api` until it returns `Ok`.
-fn on_host<F: Future<Output = SimResult> + 'static>(test: Test, main: impl Fn(Sim, SimEnv) -> F + 'static) {
+fn on_host<F: Future<Output = SimResult> + 'static>(test: Test, main: impl Fn(Sim, Env) -> F + 'static) {
     run_host(test, Rc::new(move |sim, env| Box::pin(main(sim, env))));
 }
 
 type Main = Pin<Box<dyn Future<Output = SimResult>>>;
 
-fn run_host(test: Test, main: Rc<dyn Fn(Sim, SimEnv) -> Main>) {
+fn run_host(test: Test, main: Rc<dyn Fn(Sim, Env) -> Main>) {
     test.services(|sim| {
         let main = main.clone();
         let (done, mut is_done) = tokio::sync::mpsc::unbounded_channel();
@@ -227,7 +227,7 @@ fn a_deadlock_on_a_std_lock_is_reported() {
 
 #[test]
 fn a_job_that_waits_on_a_channel_is_told_to_use_block_on() {
-    let receive = |test: Test, wait: fn(&SimEnv, tokio::sync::oneshot::Receiver<()>)| {
+    let receive = |test: Test, wait: fn(&Env, tokio::sync::oneshot::Receiver<()>)| {
         on_host(test, move |_, env| async move {
             let (sender, receiver) = tokio::sync::oneshot::channel();
             let job = spawn_blocking(move || wait(&env, receiver));
@@ -280,12 +280,11 @@ fn a_run_that_kills_its_process_is_shrunk() {
 #[test]
 fn escapes_are_refused_and_explained() {
     const PATH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/escaped");
-    let escapes: [(fn(), &str); 11] = [
+    let escapes: [(fn(), &str); 10] = [
         (|| drop(tokio::net::UnixStream::pair()), "used a real socket or pipe"),
         (|| drop(tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())), "aidb_sim::signal"),
         (|| drop(std::fs::write(PATH, "data")), "aidb_sim::fs::blocking"),
         (|| drop(std::fs::create_dir(PATH)), "escaped on the real disk"),
-        (|| drop(DB::open(PATH, aidb::Options::default())), "open_async_in"),
         (|| drop(std::fs::File::open("/dev/urandom")), "read /dev/urandom"),
         (|| drop(std::net::TcpListener::bind("127.0.0.1:0")), "opened a real socket"),
         (|| drop(std::thread::spawn(|| ())), "started a real thread"),
@@ -501,7 +500,7 @@ fn concurrent_appends_do_not_overwrite_each_other() {
 
 #[test]
 fn a_fault_names_the_call_that_it_hit() {
-    async fn credit(db: &aidb::AsyncDb<SimEnv>) {
+    async fn credit(db: &aidb::AsyncDb) {
         let result = db.default_keyspace().put("credit", "1").await;
         assert!(result.is_ok(), "the credit failed");
     }

@@ -17,5 +17,5 @@ pub mod runtime;
 
 /// The knobs of each layer.
 #[cfg(target_os = "linux")]
-pub const KNOBS: &[&[aidb_engine::env::knob::KnobSpec]] =
+pub const KNOBS: &[&[aidb_env::knob::KnobSpec]] =
     &[raft::knobs::ALL, cluster::knobs::ALL, membership::knobs::ALL, replicated::knobs::ALL];

@@ -1,4 +1,4 @@
-//! The storage layers of AiDb: the LSM engine, typed maps, the record log, and the `Env` trait that they run on.
+//! The storage layers of AiDb: the LSM engine, typed maps and the record log.
 //!
 //! This crate is a part of [`aidb`](https://docs.rs/aidb), which re-exports its public API. Depend on that crate
 //! instead, because only its paths are stable.
@@ -14,10 +14,8 @@ pub mod async_aof;
 pub mod async_db;
 pub mod base;
 pub mod blocking;
-pub mod env;
 pub mod log;
 pub mod lsm;
-mod precompiled;
 #[cfg(feature = "async")]
 pub mod storage_engine;
 #[cfg(feature = "store")]
@@ -34,7 +32,7 @@ pub use log::KeyRing;
 pub use lsm::ops::{backup, repair::repair};
 pub use lsm::{
     Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
-    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MergeOperator, Options, ReadOnly, Readable,
+    Durability, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MergeOperator, Options, ReadOnly, Readable,
     RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value, WriteBatch,
     WriteOptions,
 };
@@ -51,4 +49,5 @@ pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Sequence, Verified};
 pub use typed::{WatchEvent, Watcher};
 
 /// The knobs of each layer.
-pub const KNOBS: &[&[env::knob::KnobSpec]] = &[log::knobs::ALL, aof::knobs::ALL, lsm::knobs::ALL, blocking::knobs::ALL];
+pub const KNOBS: &[&[aidb_env::knob::KnobSpec]] =
+    &[log::knobs::ALL, aof::knobs::ALL, lsm::knobs::ALL, blocking::knobs::ALL];

@@ -1,6 +1,6 @@
 //! Incremental backups. A backup directory holds several past states of a database, which share unchanged tables.
 //!
-//! [`Engine::backup`](crate::Engine::backup) adds the current state, [`restore`] creates a database from a backup,
+//! [`DB::backup`](crate::DB::backup) adds the current state, [`restore`] creates a database from a backup,
 //! [`verify`] reads every byte, and [`purge`] keeps the newest backups. One process at a time may add or remove backups,
 //! and any number may read them.
 //!

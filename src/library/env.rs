@@ -1,10 +1,10 @@
-//! The [`Env`] trait, through which a database reaches clocks, files, threads, locks and randomness.
+//! [`Env`], through which a database reaches clocks, files, threads and randomness, and locks to go with it.
 //!
-//! [`StdEnv`] uses the operating system, and the `aidb-sim` crate derives everything from a seed. Write your own code
-//! against `Env` to crash-test it together with the database.
+//! [`Env::current`] is the operating system, except in a test of the `aidb-sim` crate, which derives everything from a
+//! seed. Use it in your own code to crash-test that together with the database.
 
-pub use aidb_engine::env::{
-    Condvar, DirEntry, Disk, DiskFile, Env, EnvCondvar, EnvJoin, Mono, Mutex, MutexGuard, Net, NodeId, OpenMode,
-    RwLock, StdCondvar, StdDirLock, StdDisk, StdEnv, StdFile, StdJoin, SyncKind, Wall, disable_mapped_writes,
-    read_file, write_file_atomic,
+pub use aidb_env::hooks::{planted, yield_point};
+pub use aidb_env::{
+    Clock, Condvar, DirEntry, DirLock, Disk, DiskFile, Env, File, JoinHandle, Mono, Mutex, MutexGuard, Net, NodeId,
+    OpenMode, RwLock, SyncKind, Wall, disable_mapped_writes, read_file, write_file_atomic,
 };

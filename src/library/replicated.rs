@@ -32,6 +32,6 @@
 pub use aidb_consensus::replicated::{
     AsyncMap, AsyncReplicated, Blocking, Cache, Cached, Call, Change, ChangeKind, Cluster, CommandDef, Condition, Data,
     Elected, Election, HealthState, KnownNodes, Lease, LeaseId, Lock, Map, MapChange, MapEvent, MapIter, MapSource,
-    MapView, MapWatch, Mirror, MirrorBuilder, NodeHealth, NodeStatus, Platform, QueryDef, Replicated, Reply, Revision,
-    Scan, Statistics, Status, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch, rescue,
+    MapView, MapWatch, Mirror, MirrorBuilder, NodeHealth, NodeStatus, QueryDef, Replicated, Reply, Revision, Scan,
+    Statistics, Status, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch, rescue,
 };

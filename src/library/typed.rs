@@ -1,10 +1,10 @@
 //! Typed maps: keyspaces whose keys and values are Rust types.
 //!
-//! Describe a map with a [`MapDef`], and open it with [`DB::map`](crate::Engine::map) or
+//! Describe a map with a [`MapDef`], and open it with [`DB::map`](crate::DB::map) or
 //! [`AsyncDb::map`](crate::AsyncDb::map). Keys implement [`Key`], whose encoding preserves their order, and a [`Codec`]
 //! encodes the values. Batches, snapshots and transactions reach a map through their own `map` methods, which return a
 //! [`MapView`]. A [`MapBuilder`] migrates a map to another version and declares its [indexes](Index), and
-//! [`DB::upgrade`](crate::Engine::upgrade) does that for several maps at once.
+//! [`DB::upgrade`](crate::DB::upgrade) does that for several maps at once.
 //!
 //! # Codecs
 //! A value comes back whole, or the write or read fails. Your own [`Codec`] or [`Key`] is responsible for that itself.

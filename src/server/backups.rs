@@ -27,7 +27,6 @@ use crate::config::schedule::{Schedule, retention};
 use crate::config::setting;
 use crate::config::settings::Settings;
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::{HostEnv, Latch, Mutex};
 use crate::publisher::Publisher;
 use crate::replication::Replication;
 use crate::storage::backend::Backend;
@@ -35,11 +34,13 @@ use crate::storage::encryption::has_plaintext_tables;
 use crate::storage::save::View;
 use crate::user::DEFAULT;
 use crate::user::set::{UserSet, format_lines, remove_plain_default};
+use aidb_consensus::runtime::tasks::Latch;
 use aidb_engine::aof::archive::location::is_remote;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, Mono, write_file_atomic};
 use aidb_engine::log::KeyRing;
 use aidb_engine::lsm::corruption::is_discardable;
+use aidb_env::{Condvar, Env, Mono, write_file_atomic};
+use aidb_env::{Mutex, hooks};
 use aidb_redis::repository::format::BackupManifest;
 use aidb_redis::repository::saved_history::join_history;
 use aidb_redis::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
@@ -103,7 +104,7 @@ pub(crate) struct Backups {
     stopping: Arc<Latch>,
     started_ms: u64,
     state: Mutex<State>,
-    changed: Condvar<HostEnv>,
+    changed: Condvar,
 }
 
 impl Backups {
@@ -118,7 +119,7 @@ impl Backups {
         let target = config.value(setting::BACKUP_TARGET);
         Ok(Arc::new(Backups {
             target,
-            keys: keys(&HostEnv, &config.key_file)?,
+            keys: keys(&Env::current(), &config.key_file)?,
             settings: publisher.notifier.settings.clone(),
             backend: publisher.backend.clone(),
             cluster: publisher.cluster.clone(),
@@ -126,9 +127,9 @@ impl Backups {
             replication,
             users,
             stopping,
-            started_ms: HostEnv.wall().millis(),
+            started_ms: Env::current().wall().millis(),
             state: Mutex::default(),
-            changed: Condvar::<HostEnv>::default(),
+            changed: Condvar::default(),
         }))
     }
 
@@ -137,7 +138,8 @@ impl Backups {
         if self.target.is_empty() {
             return Ok(());
         }
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let config = self.settings.get();
         if !self.target.contains("..")
             && !is_remote(&self.target)
@@ -150,7 +152,7 @@ impl Backups {
         }
 
         let backups = self.clone();
-        let started = HostEnv.spawn("aikv-backup", move || backups.run());
+        let started = Env::current().spawn("aikv-backup", move || backups.run());
         started.map(drop).map_err(|error| failure!("cannot start a thread: {error}"))
     }
 
@@ -226,9 +228,9 @@ impl Backups {
             let interval = self.schedule().map_or(REFRESH_INTERVAL, |schedule| {
                 REFRESH_INTERVAL.min(Duration::from_millis(schedule.period_ms / 8))
             });
-            if last_refresh.is_none_or(|at| HostEnv.now().since(at) >= interval) || self.is_due() {
+            if last_refresh.is_none_or(|at| Env::current().now().since(at) >= interval) || self.is_due() {
                 self.refresh(last_refresh.is_none());
-                last_refresh = Some(HostEnv.now());
+                last_refresh = Some(Env::current().now());
             }
 
             let is_due = self.is_due();
@@ -254,7 +256,7 @@ impl Backups {
             (RETRY_DELAY * (1 << previous.min(DOUBLINGS_MAX))).min(Duration::from_millis(schedule.period_ms))
         };
         schedule.is_due(last_ms, self.now_ms())
-            && last_failure.is_none_or(|(at, previous)| HostEnv.now().since(at) >= backoff(previous))
+            && last_failure.is_none_or(|(at, previous)| Env::current().now().since(at) >= backoff(previous))
             && self.cluster.as_ref().is_none_or(|cluster| cluster.makes_backups())
     }
 
@@ -316,11 +318,7 @@ impl Backups {
 
     /// Checks that the target still has the last backup. Falls back to `own_newest` if none is recorded, for example
     /// after an upgrade.
-    fn check_target(
-        &self,
-        repository: &Repository<HostEnv>,
-        own_newest: Option<&BackupManifest>,
-    ) -> Result<(), ServerError> {
+    fn check_target(&self, repository: &Repository, own_newest: Option<&BackupManifest>) -> Result<(), ServerError> {
         let config = self.settings.get();
         let cluster = self.cluster.as_ref();
         let Some(last) = LastBackup::read(&config, cluster)? else {
@@ -350,13 +348,13 @@ impl Backups {
 
     /// Runs one backup and publishes the result.
     fn attempt(&self) {
-        let started_at = HostEnv.now();
+        let started_at = Env::current().now();
         let outcome = self.back_up().map_err(|why| failure!("the backup to {} has failed: {why}", self.target));
         if let Err(why) = &outcome {
             tracing::error!("{why}");
         }
 
-        let now = HostEnv.now();
+        let now = Env::current().now();
         let mut state = self.state.lock();
         let earlier_failures = state.last_failure.map_or(0, |(_, previous)| previous + 1);
         state.last_failure = outcome.is_err().then_some((now, earlier_failures));
@@ -413,7 +411,7 @@ impl Backups {
                 Err(error) => return Err(error.into()),
             }
         };
-        HostEnv.reached("server.backed_up");
+        hooks::reached("server.backed_up");
         tracing::info!(backup_target = %self.target, %manifest, "backup complete");
         let manifest = Arc::new(manifest);
         let mut state = self.state.lock();
@@ -448,7 +446,7 @@ impl Backups {
             && engine.corruption_errors().is_empty()
     }
 
-    fn source(&self, repository: &Repository<HostEnv>) -> Result<BackupSource<'_, HostEnv>, ServerError> {
+    fn source(&self, repository: &Repository) -> Result<BackupSource<'_>, ServerError> {
         let now_ms = self.now_ms();
         let origin = match &self.cluster {
             Some(cluster) => cluster.backup_origin()?,
@@ -481,11 +479,8 @@ impl Backups {
         }
     }
 
-    fn open(
-        &self,
-        should_cancel: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> aidb_engine::Result<Repository<HostEnv>> {
-        Repository::connect(HostEnv, &self.target, self.keys.clone(), should_cancel)
+    fn open(&self, should_cancel: impl Fn() -> bool + Send + Sync + 'static) -> aidb_engine::Result<Repository> {
+        Repository::connect(Env::current(), &self.target, self.keys.clone(), should_cancel)
     }
 
     fn schedule(&self) -> Option<Schedule> {
@@ -493,13 +488,14 @@ impl Backups {
     }
 
     fn now_ms(&self) -> u64 {
-        self.cluster.as_ref().map_or_else(|| HostEnv.wall().millis(), |cluster| cluster.now_ms())
+        self.cluster.as_ref().map_or_else(|| Env::current().wall().millis(), |cluster| cluster.now_ms())
     }
 }
 
 /// Atomically replaces a small file, creating its directory, which may not exist with the memory engine.
 fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ServerError> {
-    let disk = HostEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let written =
         disk.create_dir_all(path.parent().unwrap_or(path)).and_then(|()| write_file_atomic(disk, path, bytes));
     written.map_err(|error| failure!("{}: {error}", path.display()))

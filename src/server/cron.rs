@@ -10,15 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::config::{EngineKind, setting};
-use crate::host::{Host, Interval, Runtime};
 use crate::os::allocator;
 use crate::publisher::SERVER;
 use crate::storage::{name_index, snapshots};
 use crate::{Server, net};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::Interval;
 use aidb_engine::base::ErrorKind;
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::{Disk, Env, Mono};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Mono, hooks};
 use aidb_redis::command::{Context, Plan};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -61,13 +62,13 @@ pub(super) async fn run(server: Arc<Server>) {
         }
 
         let take_garbage = || {
-            planted!(server.env, "server_garbage_kept" => if tick > 0 {
+            planted!("server_garbage_kept" => if tick > 0 {
             return None;
             });
             databases.store().take_garbage()
         };
         if let Some(garbage) = take_garbage() {
-            Host::spawn_blocking("free", move || drop(garbage));
+            Runtime::spawn_blocking("free", move || drop(garbage));
         }
         server.disk.enforce();
         if databases.is_limited() {
@@ -115,7 +116,7 @@ fn start_unless_running(
     if !is_running.swap(true, Ordering::AcqRel) {
         let server = server.clone();
         let is_running = is_running.clone();
-        Host::spawn_blocking(name, move || {
+        Runtime::spawn_blocking(name, move || {
             work(&server);
             is_running.store(false, Ordering::Release);
         });
@@ -176,7 +177,7 @@ fn rewrite_suspends_syncs(server: &Server) -> bool {
 
 /// Removes expired keys until none is left. Each step locks only its own keys.
 fn expire(server: &Arc<Server>) {
-    let keys_max = server.env.limit("server.expiry_step", STEP_KEYS_MAX) as usize;
+    let keys_max = hooks::limit("server.expiry_step", STEP_KEYS_MAX) as usize;
     let is_on_disk = server.config().engine != EngineKind::Memory;
     let backlog_began = server.env.now();
     let mut commands = server.stats.commands.get();

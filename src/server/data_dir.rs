@@ -1,7 +1,7 @@
 //! [`DataDir`] ties a server process to the data directory that it started with, and notices when that is deleted.
 //!
 //! An engine holds its own directories. The server's other files, such as the backlog, snapshots and the dataset record, are
-//! reached through `HostEnv`, so the whole process [shares](Env::share_held_dirs) that hold.
+//! reached through `Env::current()`, so the whole process [shares](aidb_env::Disk::share_held_dirs) that hold.
 //!
 //! The cron task checks once a second, so that an idle server reports a deletion too. The memory engine's directory may
 //! not exist until the first save, and is held from the check that finds it.
@@ -10,16 +10,16 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::Server;
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::Error;
-use aidb_engine::env::{Disk, Env};
+use aidb_env::Env;
+use aidb_env::Mutex;
 
 /// The state of the data directory.
 #[derive(Default)]
 pub(crate) struct DataDir {
     /// False for a server that shares its process with others.
     owns_process: AtomicBool,
-    held: OnceLock<HostEnv>,
+    held: OnceLock<Env>,
     /// Set while the last check found the memory engine's files deleted.
     deletion: Mutex<Option<Error>>,
 }
@@ -32,7 +32,7 @@ impl Server {
 
         // The next check tries again after a failure.
         if let Ok(held) = env.hold_dir(&env.disk().absolute(&self.config().data_dir)) {
-            self.data_dir.held.get_or_init(|| held).share_held_dirs();
+            self.data_dir.held.get_or_init(|| held).disk().share_held_dirs();
         }
     }
 

@@ -16,11 +16,10 @@ use crate::config::file::source;
 use crate::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 use crate::config::{Config, file, setting};
 use crate::error::{AikvError, ServerError, failure};
-use crate::host::HostEnv;
 use crate::os::version;
 use crate::user::set::add;
 use crate::words;
-use aidb_engine::env::{Env, read_file};
+use aidb_env::{Env, read_file};
 
 /// Flags that do not correspond to a setting.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
@@ -53,7 +52,7 @@ impl Config {
     /// # Errors
     /// A setting is unknown or invalid, or the file cannot be read. `--help` and `--version` return their text here.
     pub fn from_args(arguments: impl IntoIterator<Item = impl Into<String>>) -> Result<Config, AikvError> {
-        match parse(&HostEnv, &Vec::from_iter(arguments.into_iter().map(Into::into)), &[]) {
+        match parse(&Env::current(), &Vec::from_iter(arguments.into_iter().map(Into::into)), &[]) {
             Ok(Invocation::Run(config)) => Ok(*config),
             Ok(Invocation::Print(text)) | Err(text) => Err(AikvError::Config(text)),
         }
@@ -73,7 +72,7 @@ pub enum Invocation {
 ///
 /// # Errors
 /// Fails if a flag, value or configuration line is invalid. The message identifies it and suggests a fix.
-pub fn parse<E: Env>(env: &E, arguments: &[String], variables: &[(OsString, OsString)]) -> Result<Invocation, String> {
+pub fn parse(env: &Env, arguments: &[String], variables: &[(OsString, OsString)]) -> Result<Invocation, String> {
     let (is_like_redis, arguments) = strip_program_name(env, arguments);
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let (reads_stdin, arguments) = strip_stdin(arguments);
@@ -157,7 +156,7 @@ fn strip_stdin(arguments: &[String]) -> (bool, &[String]) {
 }
 
 /// Strips a leading program name. Returns whether it was Redis or Valkey, along with the remaining arguments.
-fn strip_program_name<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [String]) {
+fn strip_program_name<'a>(env: &Env, arguments: &'a [String]) -> (bool, &'a [String]) {
     let Some((first, rest)) = arguments.split_first() else { return (false, arguments) };
     let is_redis =
         !first.starts_with('-') && matches!(first.rsplit('/').next(), Some("redis-server" | "valkey-server"));
@@ -222,7 +221,7 @@ fn unknown_flag_error(name: &str) -> String {
 }
 
 /// Applies the flags in command-line order.
-fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), ServerError> {
+fn apply(env: &Env, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), ServerError> {
     let mut has_saves = false;
     for (name, values) in flags {
         let value = values.join(" ");
@@ -314,11 +313,10 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     fn parsed(line: &[&str]) -> Result<Config, String> {
         let arguments: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
-        match parse(&StdEnv, &arguments, &[])? {
+        match parse(&Env::current(), &arguments, &[])? {
             Invocation::Run(config) => Ok(*config),
             Invocation::Print(text) => Err(text),
         }
@@ -377,14 +375,14 @@ mod tests {
     fn image_defaults_have_the_lowest_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("redis.conf").display().to_string();
-        aidb_engine::env::write_file_atomic(StdEnv.disk(), path.as_ref(), b"maxclients 1\n").unwrap();
+        aidb_env::write_file_atomic(Env::current().disk(), path.as_ref(), b"maxclients 1\n").unwrap();
         let defaults = ["MAXCLIENTS", "PORT", "TIMEOUT", "DATABASES"]
             .map(|name| (format!("AIKV_DEFAULT_{name}").into(), "9".into()));
         let variables = [&defaults[..], &[("AIKV_TIMEOUT".into(), "3".into())]].concat();
 
         for flag in ["--config", "--include"] {
             let arguments = [flag, &path, "--port", "2"].map(str::to_owned);
-            let Ok(Invocation::Run(config)) = parse(&StdEnv, &arguments, &variables) else { panic!("{flag}") };
+            let Ok(Invocation::Run(config)) = parse(&Env::current(), &arguments, &variables) else { panic!("{flag}") };
             assert_eq!((config.maxclients, config.port, config.timeout_seconds, config.databases), (1, 2, 3, 9));
             assert!(config.warnings().is_empty());
         }
@@ -394,7 +392,7 @@ mod tests {
     fn includes_apply_in_flag_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shared.conf");
-        aidb_engine::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
+        aidb_env::write_file_atomic(Env::current().disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
         let config = parsed(&["--maxclients", "1", "--include", path.to_str().unwrap(), "--timeout", "2"]).unwrap();
         assert_eq!((config.maxclients, config.timeout_seconds, config.engine_name()), (5, 2, "memory"));
         assert!(

@@ -43,10 +43,7 @@
 // **Checked by** `blocking_or_long_work_does_not_stall_other_tasks`, `acknowledged_writes_survive_under_everysec` and
 // `sim/workloads/src/check/server/durability.rs`.
 //
-// **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
-
-// The unit tests run only in the build for the operating system. sim/node/Cargo.toml explains `simulator`.
-#![cfg(any(not(feature = "fibers"), all(feature = "simulator", not(test))))]
+// **API boundary:** the server reaches tasks, timers and sockets only through `aidb_consensus::runtime`.
 
 #[doc(hidden)]
 pub mod acl;
@@ -65,7 +62,6 @@ mod error;
 #[doc(hidden)]
 pub mod flags;
 mod health;
-mod host;
 mod http;
 mod metrics;
 mod net;
@@ -79,9 +75,6 @@ mod replication;
 pub mod resume;
 mod script;
 mod session;
-#[cfg(feature = "fibers")]
-#[path = "../../sim/node/src/simulated.rs"]
-pub mod simulated;
 mod storage;
 mod table;
 mod tls;
@@ -112,8 +105,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aidb_consensus::membership::address::random_name;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Latch, timeout, unblock};
 use aidb_engine::base::health::NodeHealth;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono, hooks};
 use auth::Users;
 use auth::password_history::HistoryFile;
 use backups::{Backups, restore};
@@ -133,7 +129,6 @@ use config::security::Confirmation;
 use config::settings::Settings;
 use config::{EngineKind, setting};
 use error::ServerError;
-use host::{Host, HostEnv, Latch, Mutex, Runtime, timeout, unblock};
 use metrics::latency::LatencyLog;
 use metrics::slowlog::SlowLog;
 use metrics::stats::Stats;
@@ -177,12 +172,12 @@ pub use aidb_consensus::runtime::{Listener, Network};
 /// A node's connections to its listed peers.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
-pub type Links = aidb_consensus::membership::bus::link::Links<HostEnv>;
+pub type Links = aidb_consensus::membership::bus::link::Links;
 
 /// The log identities that a node has seen from its peers.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
-pub type PeerIdentities = aidb_consensus::membership::bus::peer_ids::PeerIdentities<HostEnv>;
+pub type PeerIdentities = aidb_consensus::membership::bus::peer_ids::PeerIdentities;
 
 /// Lists the commands and subcommands that a request can call, for the simulator.
 #[doc(hidden)]
@@ -198,7 +193,7 @@ const SLOT_DRAIN_TIME: Duration = Duration::from_millis(500);
 
 /// A running server.
 pub struct Server {
-    env: HostEnv,
+    env: Env,
     settings: Arc<Settings>,
     /// Serializes address and TLS changes. May be held during requests to other cluster nodes.
     network_writer: Mutex<()>,
@@ -272,7 +267,7 @@ impl Server {
     /// Panics if called outside a tokio runtime.
     pub fn start(config: Config) -> Result<Arc<Server>, AikvError> {
         let start = || {
-            let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
+            let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&Env::current(), false))?;
             Server::open(config, Arc::default())?.loaded()
         };
         start().map_err(|error: ServerError| AikvError::Start(error.into()))
@@ -281,7 +276,7 @@ impl Server {
     /// Binds the addresses and opens the data. The caller must then call [`load`](Self::load). `stopping` ends the wait
     /// for a cluster.
     fn open(config: Config, stopping: Arc<Latch>) -> Result<Arc<Server>, ServerError> {
-        Host::allow_connections(config.maxclients);
+        Runtime::allow_connections(config.maxclients);
         let tls = tls::Context::load(&config)?;
         let passed = Passed::take()?;
         let bound = endpoints::bind(&config, passed.tcp)?;
@@ -301,7 +296,7 @@ impl Server {
         server.tls.adopt(tls);
         server.endpoints.open(&server, opening);
         for local in locals {
-            Host::spawn("accept", unix_socket::accept(server.clone(), local));
+            Runtime::spawn("accept", unix_socket::accept(server.clone(), local));
         }
         Ok(server)
     }
@@ -316,11 +311,11 @@ impl Server {
     /// Panics if called outside a tokio runtime.
     #[doc(hidden)]
     pub fn start_on<L: Listener>(config: Config, listeners: Vec<L>) -> Result<Arc<Server>, String> {
-        let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
+        let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&Env::current(), false))?;
         let addresses = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
         let server = Server::open_at(config, addresses, Arc::default())?;
         for listener in listeners {
-            Host::spawn("accept", listener::accept(server.clone(), listener, listener::welcome));
+            Runtime::spawn("accept", listener::accept(server.clone(), listener, listener::welcome));
         }
         Ok(server.loaded()?)
     }
@@ -365,7 +360,7 @@ impl Server {
 
         let backend = Arc::new(Backend::open(&config, dataset, replicated.as_ref(), scripts.clone(), stats.clone())?);
         let syncer = backend.start_syncer(latency.clone())?;
-        let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
+        let loading = Arc::new(Loading::begin(&Env::current(), config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);
         let publisher = Arc::new(Publisher::new(
             notifier.clone(),
@@ -398,7 +393,7 @@ impl Server {
         let server = Server {
             settings, stats, latency, clients, pubsub, tracking, pause, users, names, scripts, backend, saves, loading, syncer,
             memory, pressure, disk, tls, cluster, publisher, replication, backups, addresses, stopping,
-            env: HostEnv,
+            env: Env::current(),
             network_writer: Mutex::new(()),
             file_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
@@ -416,8 +411,8 @@ impl Server {
             health: Mutex::default(),
             data_dir: Default::default(),
             samples: commands::info::ProcessSamples::default(),
-            since: HostEnv.now(),
-            run_id: random_name::<HostEnv>(),
+            since: Env::current().now(),
+            run_id: random_name(),
             expires_actively: AtomicBool::new(true),
             stopped: Latch::default(),
             close_failure: OnceLock::new(),
@@ -477,27 +472,27 @@ impl Server {
         self.replication.resume()?;
         self.backups.start()?;
         self.loading.end();
-        self.env.reached("server.loaded");
+        hooks::reached("server.loaded");
 
         // Some settings take effect only on loaded data, and `CONFIG REWRITE` must not save a confirmation.
         self.settings.update(Config::forget_confirmations);
         storage::encryption::encrypt_old_tables(&self.backend, config, self.stopping.clone());
-        Host::spawn("housekeeping", cron::run(self.clone()));
+        Runtime::spawn("housekeeping", cron::run(self.clone()));
         if self.pressure.is_limited() {
-            Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
+            Runtime::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
             if self.pressure.pool.process().is_some() {
                 let replication = self.replication.clone();
                 let drop_replicas = move |bytes| replication.close_replicas_holding(bytes);
                 let watch = ResidentWatch::new(self.pressure.clone(), self.saves.clone(), self.pause.clone());
-                Host::spawn("resident", watch.run(self.stopping.clone(), drop_replicas));
+                Runtime::spawn("resident", watch.run(self.stopping.clone(), drop_replicas));
             }
             if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
                 self.pressure.charge_followers(&*cluster);
             }
             self.pressure.admit_replication(Footprint::store_copies(self.cluster.is_some()), self.stopping.clone());
         }
-        Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
-        Host::spawn("shutdown", shut_down_gracefully(self.clone()));
+        Runtime::spawn("replica", replication::replica::link::run(self.replication.clone()));
+        Runtime::spawn("shutdown", shut_down_gracefully(self.clone()));
         Ok(())
     }
 
@@ -637,7 +632,7 @@ impl Server {
 /// Returns the configured users, with any changed password applied.
 fn first_users(config: &Config) -> Result<Users, ServerError> {
     let listed = auth::file::at_start(&COMMANDS, config)?;
-    let keys = config::external::keys(&HostEnv, &config.key_file)?;
+    let keys = config::external::keys(&Env::current(), &config.key_file)?;
     let (mut passwords, initial) = HistoryFile::open(config, keys, listed);
     passwords.retire_hidden(&restore::hidden_passwords(&COMMANDS, config));
     let users = Users::new(&COMMANDS, initial);

@@ -9,7 +9,6 @@ use crate::clustering::idle::{Idle, Introductions};
 use crate::commands::{COMMANDS, task};
 use crate::config::{Config, EngineKind, setting};
 use crate::error::ServerError;
-use crate::host::{Host, HostEnv, Latch, Runtime, sleep, timeout, unblock};
 use crate::net::probes::Probes;
 use crate::os::daemon::Service;
 use crate::os::log_format::log_line;
@@ -17,8 +16,10 @@ use crate::os::signals::Signals;
 use crate::os::version;
 use crate::storage::loading::Loading;
 use crate::{Server, tls};
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Latch, sleep, timeout, unblock};
 use aidb_engine::lsm::second_look;
+use aidb_env::{Env, hooks};
 
 /// Bounds for the exponential backoff between probes of a failing disk.
 const DISK_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -32,14 +33,14 @@ const NAME_LOOKUP_TIME: Duration = Duration::from_millis(200);
 /// Fails if the server cannot start, or cannot sync its data when it stops. The message gives the cause and suggests a
 /// fix.
 pub fn run(mut config: Config) -> Result<(), String> {
-    config.read_passwords(&HostEnv)?;
-    Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
+    config.read_passwords(&Env::current())?;
+    Ok(Runtime::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
 }
 
 /// As [`restore::prepare_dir`]. The ports answer probes meanwhile.
 async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
     let config = config.clone();
-    let loading = Arc::new(Loading::begin(&HostEnv, false));
+    let loading = Arc::new(Loading::begin(&Env::current(), false));
     if !restore::may_fill(&config) {
         return restore::prepare_dir(&COMMANDS, config, &loading);
     }
@@ -53,7 +54,7 @@ async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
 /// Returns whether the disk of the data fails all reads.
 async fn is_disk_unreadable(config: &Config) -> bool {
     let dirs = ["", "wal", "cluster", "cluster/raft"].map(|name| config.data_dir.join(name));
-    let is_out = move || dirs.iter().any(|dir| second_look::is_out(&HostEnv, dir));
+    let is_out = move || dirs.iter().any(|dir| second_look::is_out(&Env::current(), dir));
     config.engine == EngineKind::Aidb && unblock("disk", is_out).await.unwrap_or(false)
 }
 
@@ -187,7 +188,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         }
 
         if let Some((idle, introductions)) = idle.take() {
-            Host::spawn("retire", retire(idle, server.clone(), introductions));
+            Runtime::spawn("retire", retire(idle, server.clone(), introductions));
         }
         print_addresses(&server, &describe_data(&server.config()));
         let service = service.get_or_insert_with(|| Service::begin(&server.config()));
@@ -206,7 +207,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             return server.close_failure.get().cloned().map_or(Ok(()), Err);
         }
 
-        HostEnv.reached("server.directory_replaced");
+        hooks::reached("server.directory_replaced");
         tracing::info!("restarting this node to repair its data directory or rejoin its cluster as a new node");
         server.stopped().await;
     }
@@ -239,7 +240,7 @@ fn print_addresses(server: &Server, data: &str) {
     let addresses = addresses.join(" and ");
     let connect = connect_line(server);
     let text = format!("aikv {version} listens on {addresses}\ndata {data}\nconnect with: {connect}");
-    Host::print(&log_line(tracing::Level::INFO, &text));
+    Runtime::print(&log_line(tracing::Level::INFO, &text));
 }
 
 fn connect_line(server: &Server) -> String {

@@ -1,8 +1,8 @@
 //! Limits on the number of allocations that hot paths make on the calling thread.
 
 use aidb_engine::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
-use aidb_engine::env::StdEnv;
 use aidb_engine::{DB, Durability, Options, WriteBatch, WriteOptions};
+use aidb_env::Env;
 use allocation_counter::measure;
 
 const COUNT: u64 = 10_000;
@@ -11,7 +11,7 @@ const COUNT: u64 = 10_000;
 fn appends_and_reads_do_not_allocate_per_record() {
     let dir = tempfile::tempdir().unwrap();
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Async).build().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path(), config).unwrap();
     let append = || {
         for _ in 0..COUNT {
             drop(aof.append(&[7; 64]).unwrap());

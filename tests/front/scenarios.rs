@@ -11,7 +11,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use aidb_engine::env::plant;
+use aidb_env::testing::plant;
 use tokio::time::sleep;
 
 use crate::stage::{Network, Stage};

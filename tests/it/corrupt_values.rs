@@ -2,9 +2,9 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, eventually, free_port, request};
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::table::salvage::Salvage;
 use aidb_engine::{Compression, DB, Options};
+use aidb_env::Env;
 use aidb_redis::command::format::parse_record_key;
 use aidb_redis::command::{Context, Databases, EngineStore};
 use std::path::{Path, PathBuf};
@@ -106,7 +106,7 @@ fn corrupt_keys_of_every_type_are_found_and_deleted() {
         server.kill();
 
         let store = EngineStore::new(DB::open(dir.path(), Options::default()).unwrap());
-        let databases = Databases::<StdEnv>::open(Arc::new(store), 16).unwrap();
+        let databases = Databases::open(Arc::new(store), 16).unwrap();
         assert!(!databases.discard_if_corrupt(3, b"intact", Context { now_ms: 1, seed: 1 }, &mut |_| {}).unwrap());
         assert_eq!(databases.size(3), (1, 0));
         assert_eq!(databases.check().unwrap(), Vec::<String>::new());
@@ -143,7 +143,7 @@ fn blocks(dir: &Path) -> (PathBuf, Vec<(usize, Vec<u8>)>) {
     let table = paths.find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
     let number = table.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let mut blocks = Vec::new();
-    let listed = Salvage::open(&StdEnv, &table, number, None).unwrap().blocks(&mut |handle, block| {
+    let listed = Salvage::open(&Env::current(), &table, number, None).unwrap().blocks(&mut |handle, block| {
         let mut key = Vec::new();
         block.read(0, &mut key).unwrap();
         blocks.push((handle.offset as usize, key));
@@ -220,7 +220,7 @@ fn a_corrupt_block_in_any_zone_is_discarded_consistently() {
         server.kill();
 
         let store = EngineStore::new(DB::open(dir.path(), Options::default()).unwrap());
-        let databases = Databases::<StdEnv>::open(Arc::new(store), 16).unwrap();
+        let databases = Databases::open(Arc::new(store), 16).unwrap();
         assert_eq!(databases.size(0).0, remaining as u64);
         assert_eq!(databases.check().unwrap(), Vec::<String>::new());
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aidb_engine::env::{Env, StdEnv};
+use aidb_env::Env;
 use aidb_redis::command::{Context, Databases, MemoryStore, Replayer, dump};
 use aidb_redis::persistence::append_only::Files;
 use aidb_redis::persistence::append_only::LogPaths;
@@ -22,8 +22,8 @@ fn encode(commands: &str) -> Vec<u8> {
     commands.split_terminator(';').flat_map(|command| request(&command.split(' ').collect::<Vec<_>>())).collect()
 }
 
-fn databases() -> Databases<StdEnv> {
-    Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 1).expect("a new store")
+fn databases() -> Databases {
+    Databases::open(Arc::new(MemoryStore::new()), 1).expect("a new store")
 }
 
 /// Writes a log of two files to `dir`, and returns the paths of its base, its increment and its manifest.
@@ -40,8 +40,9 @@ fn replay(dir: &Path) -> Result<u64, String> {
     let paths = LogPaths { data_dir: dir.to_owned(), dir_name: String::new(), file_name: "a".to_owned() };
     let policy = TailPolicy { allow_torn: true, corrupt_bytes_limit: Some(1000) };
     let databases = databases();
-    let loaded = Files::find(&StdEnv, &paths)
-        .and_then(|files| files.load(&StdEnv, &paths, policy, &mut Replayer::new(StdEnv, &databases, 0)));
+    let loaded = Files::find(&Env::current(), &paths).and_then(|files| {
+        files.load(&Env::current(), &paths, policy, &mut Replayer::new(Env::current(), &databases, 0))
+    });
     loaded.map(|loaded| loaded.commands).map_err(|error| error.to_string())
 }
 
@@ -54,7 +55,7 @@ fn a_link_to_one_part_stands_for_the_whole_log() {
             let links = tempfile::tempdir().expect("a directory");
             let link = links.path().join(name);
             std::os::unix::fs::symlink(target, &link).expect("a link");
-            locate_log(&StdEnv, &link).map(|log| log.map(|log| log.file_name)).map_err(drop)
+            locate_log(&Env::current(), &link).map(|log| log.map(|log| log.file_name)).map_err(drop)
         };
 
         let whole_log = Some("a".to_owned());
@@ -76,7 +77,7 @@ fn a_link_is_checked_against_the_logs_next_to_its_target() {
     fs::write(&target, EMPTY_SNAPSHOT).expect("written");
     std::os::unix::fs::symlink(&target, &link).expect("a link");
 
-    let objection = || objection_to_other_logs(StdEnv.disk(), &link, "appendonlydir");
+    let objection = || objection_to_other_logs(Env::current().disk(), &link, "appendonlydir");
     assert_eq!(objection(), None);
     fs::write(dir.path().join("orders.aof"), encode("SET a 1")).expect("written");
     assert!(objection().is_some_and(|objection| objection.contains("orders.aof")));
@@ -88,7 +89,7 @@ fn commands_after_a_snapshot_are_never_ignored() {
     let path = dir.path().join("dump.rdb");
     let load = |zeros: usize, rest: &[u8]| {
         fs::write(&path, [EMPTY_SNAPSHOT, &vec![0; zeros], rest].concat()).expect("written");
-        let loaded = dump::load(&StdEnv, &databases(), &path, Context { now_ms: 0, seed: 0 }, &mut |_, _| ());
+        let loaded = dump::load(&Env::current(), &databases(), &path, Context { now_ms: 0, seed: 0 }, &mut |_, _| ());
         loaded.map(drop).map_err(|error| error.to_string())
     };
 
@@ -120,8 +121,12 @@ fn a_snapshot_does_not_hide_one_that_may_be_newer() {
         fs::write(&dump, snapshot("5", "a")).expect("written");
         fs::write(dir.path().join(name), bytes).expect("written");
 
-        let snapshots = snapshots_in(StdEnv.disk(), dir.path()).expect("a listing");
-        assert_eq!(snapshots.iter().any(|other| !is_superseded(StdEnv.disk(), other, &dump)), may_be_newer, "{name}");
+        let snapshots = snapshots_in(Env::current().disk(), dir.path()).expect("a listing");
+        assert_eq!(
+            snapshots.iter().any(|other| !is_superseded(Env::current().disk(), other, &dump)),
+            may_be_newer,
+            "{name}"
+        );
     }
 }
 

@@ -2,8 +2,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, command, request};
-use aidb_engine::env::StdEnv;
 use aidb_engine::{Compression, DB, Error, Options, RepairOptions};
+use aidb_env::Env;
 use aidb_redis::command::db::format::{IDS_KEY, LAYOUT_KEY};
 use aidb_redis::command::format::{ELEMENT_PREFIX_BYTES, Zone, parse_record_key};
 use aidb_redis::command::repair::{Finding, repair_directory};
@@ -74,7 +74,7 @@ fn repair(dir: &Path, deleted: &[&str], keys: u64) -> String {
     assert_eq!(named, deleted, "{report}");
     assert!(deleted.is_empty() || output.status.code() == Some(1));
 
-    let databases = Databases::<StdEnv>::open(Arc::new(EngineStore::new(open(dir, false))), 16).unwrap();
+    let databases = Databases::open(Arc::new(EngineStore::new(open(dir, false))), 16).unwrap();
     assert_eq!(databases.check().unwrap(), Vec::<String>::new(), "{report}");
     assert_eq!(databases.size(0).0, keys, "{report}");
     report
@@ -140,7 +140,7 @@ fn an_interrupted_repair_keeps_the_server_from_starting() {
     corrupt(dir.path());
 
     for is_late in [false, true] {
-        let interrupted = repair_directory(&StdEnv, dir.path(), RepairOptions::default(), &mut |finding| {
+        let interrupted = repair_directory(&Env::current(), dir.path(), RepairOptions::default(), &mut |finding| {
             let stops = !is_late || matches!(finding, Finding::Saved(_));
             if stops { Err(Error::invalid_argument("interrupted")) } else { Ok(()) }
         });
@@ -173,7 +173,7 @@ fn a_corrupt_name_index_is_rebuilt_and_is_no_loss() {
     std::fs::write(table, bytes).unwrap();
 
     let options = RepairOptions { dry_run: true, ..RepairOptions::default() };
-    assert!(!repair_directory(&StdEnv, dir.path(), options, &mut |_| Ok(())).unwrap());
+    assert!(!repair_directory(&Env::current(), dir.path(), options, &mut |_| Ok(())).unwrap());
     let report = repair(dir.path(), &[], 200);
     assert!(report.contains("the server rebuilds") && !report.contains("are lost"), "{report}");
     assert!(!report.contains("full resync"), "{report}");

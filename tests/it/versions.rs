@@ -8,9 +8,9 @@ use crate::cluster::refusal;
 use crate::cluster::{Client, Cluster, until};
 use crate::support::Process;
 use aidb_engine::Options;
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::test_env::TestEnv;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::Env;
 use aidb_redis::command::{Databases, EngineStore};
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ fn is_marked(dir: &Path) -> bool {
 
 /// Creates a server's data that uses Bloom filters but has no format marker, as release 0.1.1 wrote it.
 fn write_unmarked(dir: &Path) {
-    let engine = Engine::open_in(StdEnv, dir, Options::default()).unwrap();
-    let databases = Databases::<StdEnv>::open(Arc::new(EngineStore::new(engine.clone())), 16).unwrap();
+    let engine = DB::open_in(Env::current(), dir, Options::default()).unwrap();
+    let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), 16).unwrap();
     databases.sync().unwrap();
     engine.put(b"\0featurebloom", b"").unwrap();
     engine.close().unwrap();
@@ -76,9 +76,9 @@ fn data_without_a_format_marker_opens_on_a_full_disk() {
     write_unmarked(dir.path());
 
     let env = TestEnv::system();
-    let engine = Engine::open_in(env.clone(), dir.path(), Options::default()).unwrap();
+    let engine = DB::open_in(env.env(), dir.path(), Options::default()).unwrap();
     env.fail_writes(true);
-    let databases = Databases::<StdEnv>::open(Arc::new(EngineStore::new(engine)), 16).unwrap();
+    let databases = Databases::open(Arc::new(EngineStore::new(engine)), 16).unwrap();
     assert_eq!(databases.size(0).0, 0);
     assert!(!is_marked(dir.path()));
 }

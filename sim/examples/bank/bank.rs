@@ -3,8 +3,8 @@
 //! Each record holds the number of a request and the new balances. A client repeats a request until it is acknowledged,
 //! and the number lets the bank recognize one that it has already executed.
 
-use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
-use aidb_sim::{SimEnv, Test};
+use aidb::env::{Env, File, OpenMode, SyncKind, planted, read_file, write_file_atomic};
+use aidb_sim::Test;
 use arbitrary::Arbitrary;
 use std::cell::Cell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -31,17 +31,17 @@ fn index(account: u8) -> usize {
     usize::from(account) % ACCOUNTS
 }
 
-struct Bank<E: Env> {
-    env: E,
-    log: <E::Disk as Disk>::File,
+struct Bank {
+    log: File,
     log_bytes: u64,
     /// The number of the latest request.
     executed: u64,
     balances: Balances,
 }
 
-impl<E: Env> Bank<E> {
-    fn open(env: E) -> io::Result<Bank<E>> {
+impl Bank {
+    fn open() -> io::Result<Bank> {
+        let env = Env::current();
         let mut bytes = match read_file(env.disk(), Path::new(LOG)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             bytes => bytes?,
@@ -51,11 +51,11 @@ impl<E: Env> Bank<E> {
 
         // After a process crash or a failed sync, what was just read may exist only in the page cache.
         bytes.truncate(records.len() * 8 * WORDS);
-        if records.is_empty() || !env.planted("recovery_not_synced") {
+        if records.is_empty() || !planted("recovery_not_synced") {
             write_file_atomic(env.disk(), Path::new(LOG), &bytes)?;
         }
         let log = env.disk().open(Path::new(LOG), OpenMode::ReadWrite)?;
-        Ok(Bank { env, log, log_bytes: bytes.len() as u64, executed, balances })
+        Ok(Bank { log, log_bytes: bytes.len() as u64, executed, balances })
     }
 
     /// Executes a request at most once. It is durable when this returns.
@@ -68,7 +68,7 @@ impl<E: Env> Bank<E> {
         match *op {
             Op::Deposit(account, amount) => {
                 self.balances[index(account)] += u64::from(amount);
-                if self.env.planted("deposit_not_synced") {
+                if planted("deposit_not_synced") {
                     return self.append();
                 }
             }
@@ -76,15 +76,15 @@ impl<E: Env> Bank<E> {
                 let amount = self.balances[index(from)].min(amount.into());
                 let stale_balance = self.balances[index(to)];
                 self.balances[index(from)] -= amount;
-                if self.env.planted("torn_transfer") {
+                if planted("torn_transfer") {
                     self.append()?;
                 }
                 let balance = &mut self.balances[index(to)];
-                *balance = amount + if self.env.planted("self_transfer_pays") { stale_balance } else { *balance };
+                *balance = amount + if planted("self_transfer_pays") { stale_balance } else { *balance };
             }
             Op::Close(account) => {
                 self.balances[index(account)] = 0;
-                if self.env.planted("close_not_logged") {
+                if planted("close_not_logged") {
                     return Ok(());
                 }
             }
@@ -117,16 +117,16 @@ fn decode(record: &[u8; 8 * WORDS]) -> Option<(u64, Balances)> {
 /// Runs the generated requests, and then compares the balances with those of a bank that never crashes.
 pub(crate) fn crash_test(test: Test) {
     test.input::<Vec<Op>>().run(
-        |env: &SimEnv, ops, acknowledged: &Cell<usize>| {
-            let mut bank = Bank::open(env.clone())?;
+        |_, ops, acknowledged: &Cell<usize>| {
+            let mut bank = Bank::open()?;
             while let Some(op) = ops.get(acknowledged.get()) {
                 bank.execute(acknowledged.get() as u64 + 1, op)?;
                 acknowledged.set(acknowledged.get() + 1);
             }
             Ok::<_, io::Error>(())
         },
-        |env, ops, _| {
-            let (found, expected) = (Bank::open(env.clone())?.balances, expected_balances(ops));
+        |_, ops, _| {
+            let (found, expected) = (Bank::open()?.balances, expected_balances(ops));
             assert!(found == expected, "the balances are {found:?} instead of {expected:?}");
             Ok(())
         },

@@ -5,7 +5,7 @@
 //!
 //! Both speak the same protocol. A request is an order ID and an amount, and the reply is the service's running total.
 
-use aidb::env::Env;
+use aidb::env::planted;
 use aidb::{AsyncDb, AsyncMap, Durability, MapDef, Plain};
 // An application would import these from `tokio::net` outside its tests.
 use aidb_sim::net::{TcpListener, TcpStream};
@@ -23,10 +23,10 @@ const TOTAL: MapDef<(), u64> = MapDef::new("total");
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 const RELAY_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn shop<E: Env>(env: E, db: AsyncDb<E>) -> io::Result<()> {
+pub(crate) async fn shop(db: AsyncDb) -> io::Result<()> {
     let maps = (db.map(ORDERS).await?, db.map(OUTBOX).await?, db.map(TOTAL).await?);
     tokio::spawn(relay(db.clone(), maps.1.clone()));
-    let writes_twice = env.planted("cancelled_between_writes");
+    let writes_twice = planted("cancelled_between_writes");
 
     serve(move |id, amount| {
         let db = db.clone();
@@ -57,7 +57,7 @@ pub(crate) async fn shop<E: Env>(env: E, db: AsyncDb<E>) -> io::Result<()> {
     .await
 }
 
-async fn relay<E: Env>(db: AsyncDb<E>, outbox: AsyncMap<u64, u64, Plain, E>) {
+async fn relay(db: AsyncDb, outbox: AsyncMap<u64, u64, Plain>) {
     loop {
         if let Err(error) = drain(&db, &outbox).await {
             tracing::warn!(%error, "cannot drain the outbox");
@@ -66,7 +66,7 @@ async fn relay<E: Env>(db: AsyncDb<E>, outbox: AsyncMap<u64, u64, Plain, E>) {
     }
 }
 
-async fn drain<E: Env>(db: &AsyncDb<E>, outbox: &AsyncMap<u64, u64, Plain, E>) -> io::Result<()> {
+async fn drain(db: &AsyncDb, outbox: &AsyncMap<u64, u64, Plain>) -> io::Result<()> {
     let entries = outbox.iter().next_page(100).await?;
     if !entries.is_empty() {
         // A scan can see an order whose sync is pending or has failed. Never bill one that the shop may still lose.
@@ -80,10 +80,10 @@ async fn drain<E: Env>(db: &AsyncDb<E>, outbox: &AsyncMap<u64, u64, Plain, E>) -
     Ok(())
 }
 
-pub(crate) async fn billing<E: Env>(env: E, db: AsyncDb<E>) -> io::Result<()> {
+pub(crate) async fn billing(db: AsyncDb) -> io::Result<()> {
     let maps = (db.map(ORDERS).await?, db.map(TOTAL).await?);
     // Bug: the relay retries whenever it misses the reply, even if the order was charged.
-    let skips_duplicates = !env.planted("retry_not_idempotent");
+    let skips_duplicates = !planted("retry_not_idempotent");
 
     serve(move |id, amount| {
         let db = db.clone();

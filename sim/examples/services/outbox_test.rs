@@ -9,8 +9,8 @@ use tokio::time::sleep;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) fn setup(sim: Sim) {
-    sim.host("shop", async |env| Ok(shop(env.clone(), DB::builder("/data").open_async_in(env).await?).await?));
-    sim.host("billing", async |env| Ok(billing(env.clone(), DB::builder("/data").open_async_in(env).await?).await?));
+    sim.host("shop", async |_| Ok(shop(DB::builder("/data").open_async().await?).await?));
+    sim.host("billing", async |_| Ok(billing(DB::builder("/data").open_async().await?).await?));
     sim.client("customer", order_and_verify(sim));
 }
 

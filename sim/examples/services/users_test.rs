@@ -1,11 +1,11 @@
 //! Crash-tests `examples/user_service` without changing it. Two clients compete for the same email addresses.
 
 use crate::service::{self, AppError, NewUser, Page, Store, User};
-use aidb::env::Env;
+use aidb::env::planted;
 use aidb::{DB, Durability, Options};
 use aidb_sim::http;
 use aidb_sim::net::TcpListener;
-use aidb_sim::{Sim, SimEnv, SimResult};
+use aidb_sim::{Sim, SimResult};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
@@ -17,19 +17,19 @@ use tokio::time::{sleep, timeout};
 pub(crate) const BUGS: [&str; 2] = ["id_outside_transaction", "reply_before_durable"];
 
 pub(crate) fn setup(sim: Sim) {
-    sim.host("api", api);
+    sim.host("api", |_| api());
     sim.client("ada", sign_up_and_verify(sim, "Ada"));
     sim.client("bob", sign_up_and_verify(sim, "Bob"));
 }
 
-async fn api(env: SimEnv) -> SimResult {
+async fn api() -> SimResult {
     // Bug: a write that has only reached the operating system survives a crash, but not a power loss.
-    let durability = if env.planted("reply_before_durable") { Durability::Os } else { Durability::Sync };
+    let durability = if planted("reply_before_durable") { Durability::Os } else { Durability::Sync };
     let options = Options { durability, ..Options::default() };
-    let db = DB::builder("/data").options(options).open_async_in(env.clone()).await?;
+    let db = DB::builder("/data").options(options).open_async().await?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
 
-    if env.planted("id_outside_transaction") {
+    if planted("id_outside_transaction") {
         return Ok(axum::serve(listener, buggy_router(Store::open(db).await?)).await?);
     }
     Ok(service::serve(listener, db, std::future::pending()).await?)
@@ -63,14 +63,14 @@ async fn sign_up_and_verify(sim: Sim, name: &str) -> SimResult {
 }
 
 /// Replaces the `POST /users` handler and forwards all other requests to the real service.
-fn buggy_router(store: Store<SimEnv>) -> Router {
+fn buggy_router(store: Store) -> Router {
     let real = service::router(store.clone());
     let users = post(create_user_without_transaction).fallback_service(real.clone());
     Router::new().route("/users", users).fallback_service(real).with_state(store)
 }
 
 async fn create_user_without_transaction(
-    State(store): State<Store<SimEnv>>,
+    State(store): State<Store>,
     Json(new): Json<NewUser>,
 ) -> Result<(StatusCode, Json<User>), AppError> {
     let id = store.last_id.get(&()).await?.unwrap_or(0) + 1;

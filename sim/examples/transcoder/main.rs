@@ -70,9 +70,9 @@ fn setup(sim: Sim) {
     // No timeout here is shorter than a second, and longer steps make a run cheaper.
     sim.set_tick(Duration::from_millis(100));
     sim.set_timeout(Duration::from_secs(600));
-    sim.host("queue", |env| with_drain_limit(queue::serve(env)));
-    sim.host("worker1", |env| with_drain_limit(worker::work(env)));
-    sim.host("worker2", |env| with_drain_limit(worker::work(env)));
+    sim.host("queue", |_| with_drain_limit(queue::serve()));
+    sim.host("worker1", |_| with_drain_limit(worker::work()));
+    sim.host("worker2", |_| with_drain_limit(worker::work()));
     sim.client("customer", upload_and_verify(sim));
 }
 

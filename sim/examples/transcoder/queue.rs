@@ -1,10 +1,11 @@
 //! The queue: stores uploads, leases them to workers, and charges once for each finished job.
 
-// Outside its tests, an application would import `StdEnv` and tokio's modules of the same names.
+// Outside its tests, an application would import tokio's modules of the same names.
+use aidb_sim::fs;
+use aidb_sim::net::TcpListener;
 use aidb_sim::signal::unix::{SignalKind, signal};
-use aidb_sim::{SimEnv, fs, net::TcpListener};
 
-use aidb::env::Env;
+use aidb::env::planted;
 use aidb::{AsyncDb, AsyncMap, DB, MapDef, sometimes};
 use axum::http::StatusCode;
 use axum::{Json, Router, extract::State, routing::post};
@@ -53,19 +54,18 @@ pub(crate) struct Status {
 }
 
 struct Queue {
-    env: SimEnv,
-    db: AsyncDb<SimEnv>,
-    jobs: AsyncMap<String, Job, aidb::Json, SimEnv>,
+    db: AsyncDb,
+    jobs: AsyncMap<String, Job, aidb::Json>,
     /// When each unfinished job can next be leased.
     due: Mutex<HashMap<String, SystemTime>>,
     uploaded: Notify,
 }
 
-pub(crate) async fn serve(env: SimEnv) -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     type Shared = State<Arc<Queue>>;
 
     let mut terminate = signal(SignalKind::terminate())?;
-    let queue = Arc::new(Queue::open(env).await?);
+    let queue = Arc::new(Queue::open().await?);
     let router = Router::new()
         .route("/upload", post(async |queue: Shared, Json(upload)| reply(queue.upload(upload).await)))
         .route("/lease", post(async |queue: Shared| reply(queue.lease().await)))
@@ -87,32 +87,32 @@ async fn sync(path: &str) -> io::Result<()> {
 }
 
 impl Queue {
-    async fn open(env: SimEnv) -> io::Result<Queue> {
+    async fn open() -> io::Result<Queue> {
         fs::create_dir_all("uploads").await?;
         sync(".").await?;
-        let db = DB::builder("data").open_async_in(env.clone()).await?;
+        let db = DB::builder("data").open_async().await?;
         let jobs = db.map(JOBS).await?;
 
         let mut due = HashMap::new();
         let mut scan = jobs.iter();
         while let Some((id, job)) = scan.next().await.transpose()? {
             // Bug: assumes that the worker which holds the lease will finish the job.
-            let is_skipped = job.lease.is_some() && env.planted("leased_job_not_recovered");
+            let is_skipped = job.lease.is_some() && planted("leased_job_not_recovered");
             if job.output.is_none() && !is_skipped {
                 due.insert(id, job.lease.map_or(SystemTime::UNIX_EPOCH, |(_, expiry)| expiry));
             }
         }
-        Ok(Queue { env, db, jobs, due: Mutex::new(due), uploaded: Notify::new() })
+        Ok(Queue { db, jobs, due: Mutex::new(due), uploaded: Notify::new() })
     }
 
     async fn upload(&self, Upload { id, video }: Upload) -> io::Result<()> {
         // Each attempt has its own file, so that a retry cannot truncate one that is in use.
         let file = format!("uploads/{}", Uuid::new_v4());
         fs::write(&file, video).await?;
-        if !self.env.planted("upload_not_synced") {
+        if !planted("upload_not_synced") {
             sync(&file).await?;
         }
-        if !self.env.planted("directory_not_synced") {
+        if !planted("directory_not_synced") {
             sync("uploads").await?;
         }
 
@@ -166,7 +166,7 @@ impl Queue {
     async fn finish(&self, Lease { id, token, video }: Lease) -> io::Result<()> {
         tracing::info!(id, token, "finishing");
         // Bug: a worker that was paused or cut off can come back after its job has gone to another one.
-        let accepts_any = self.env.planted("stale_lease_accepted");
+        let accepts_any = planted("stale_lease_accepted");
         let job = self.update(&id, move |job| {
             let is_current = job.lease.as_ref().is_some_and(|(current, _)| *current == token);
             if (is_current || accepts_any) && !job.charges.contains(&token) {

@@ -2,9 +2,9 @@
 
 use crate::queue::{LONG_POLL, Lease};
 use aidb::buggify;
-use aidb::env::Env;
+use aidb::env::planted;
 use aidb_sim::signal::unix::{SignalKind, signal};
-use aidb_sim::{SimEnv, SimResult, http};
+use aidb_sim::{SimResult, http};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 const TIME_PER_WORD: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
 
-pub(crate) async fn work(env: SimEnv) -> SimResult {
+pub(crate) async fn work() -> SimResult {
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
         let lease: Option<Lease> = tokio::select! {
@@ -28,7 +28,7 @@ pub(crate) async fn work(env: SimEnv) -> SimResult {
             _ = terminate.recv() => true,
         };
         // Bug: the signal has cancelled `transcode` halfway.
-        if !is_stopping || env.planted("shutdown_reports_partial_output") {
+        if !is_stopping || planted("shutdown_reports_partial_output") {
             call::<()>("finish", &lease).await;
         }
         if is_stopping {

@@ -52,11 +52,8 @@ struct SourceSpan {
 impl Diagnostic {
     /// Returns whether this diagnostic or one of its notes points to `lines` in `file`.
     fn points_to(&self, file: &str, lines: &RangeInclusive<usize>) -> bool {
-        // `sim-node` includes the server's files through relative paths, so strip everything up to the last `../`.
         let overlaps = |span: &SourceSpan| {
-            span.file_name.rsplit("../").next() == Some(file)
-                && span.line_start <= *lines.end()
-                && *lines.start() <= span.line_end
+            span.file_name == file && span.line_start <= *lines.end() && *lines.start() <= span.line_end
         };
         self.spans.iter().any(overlaps) || self.children.iter().any(|note| note.points_to(file, lines))
     }
@@ -64,11 +61,8 @@ impl Diagnostic {
 
 /// Builds the mutants in `draw`, and saves the first `draw.count` of them that compile.
 pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
-    let mut sources = Sources::read(root, store.dir())?;
-    if !draw.uses_tests {
-        sources.skip_precompiled();
-    }
-    store.remove_build(&draw)?;
+    let sources = Sources::read(root, store.dir())?;
+    store.remove_build()?;
     draw.binaries.clear();
 
     let mut executables = loop {
@@ -91,7 +85,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     } else {
         let executable = executables.pop().and_then(|line| line.executable).context("cargo produced no executable")?;
         store.save_draw(&draw)?;
-        store.save_program(&draw, &executable)?;
+        store.save_program(&executable)?;
     }
     println!("{} mutants of {} places are built in {store}", draw.count, draw.places);
     Ok(())
@@ -111,8 +105,7 @@ fn compile(store: &Store, draw: &Draw) -> Result<Result<Vec<CargoLine>, Vec<Diag
     if draw.uses_tests {
         cargo.args(["--no-run", "--workspace"]);
     } else {
-        let package = if draw.has_server() { "aidb-sim-node" } else { "aidb-workloads" };
-        cargo.args(["--package", package, "--features", "simulator"]);
+        cargo.args(["--package", "aidb-workloads", "--features", "simulator"]);
     }
     if !draw.is_debug {
         cargo.arg("--profile=sim");

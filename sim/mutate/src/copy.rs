@@ -46,13 +46,6 @@ impl Sources {
         Ok(Sources(files))
     }
 
-    /// Leaves out the engine's instantiation for the real environment, which a simulator would compile for nothing.
-    pub fn skip_precompiled(&mut self) {
-        for (_, content) in self.0.iter_mut().filter(|(file, _)| file == "src/engine/precompiled.rs") {
-            content.clear();
-        }
-    }
-
     /// Mirrors these files into `copy`, inserting a switch for each of `mutants`.
     pub fn write(&self, copy: &Path, mutants: &[Mutant]) -> Result<()> {
         let mut written = BTreeSet::new();

@@ -245,7 +245,7 @@ fn rebuild(root: &Path, store: &Store) -> Result<()> {
 
 fn run(store: &Store, options: &RunOptions) -> Result<()> {
     let draw = store.draw()?;
-    let is_built = if draw.uses_tests { !draw.binaries.is_empty() } else { store.program(&draw).exists() };
+    let is_built = if draw.uses_tests { !draw.binaries.is_empty() } else { store.program().exists() };
     ensure!(is_built, "the build of this draw is incomplete; run `cargo mutate build`");
     for number in &options.numbers {
         let mutant = draw.mutants.iter().find(|mutant| mutant.number == *number);

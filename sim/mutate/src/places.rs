@@ -31,24 +31,16 @@ const CORE: [&str; 7] = [
 
 /// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
 /// checkers.
-const SKIPPED_MODULES: [&str; 17] = [
+const SKIPPED_MODULES: [&str; 9] = [
     "src/server/bin/aidb/commit",
     "src/server/bin/aikv/commit",
     "src/engine/base/test_scale",
     "src/redis/command/db/batch/observed",
-    "src/engine/env/condvar",
-    "src/engine/env/disks",
-    "src/engine/env/memory",
-    "src/engine/env/pool",
-    "src/engine/env/std",
-    "src/engine/env/system",
-    "src/engine/env/wait_hook",
-    "src/engine/env/window",
     "src/engine/log/test_env",
-    "src/engine/precompiled",
     "src/consensus/runtime/descriptors",
     "src/consensus/runtime/system",
-    "src/server/simulated",
+    "src/consensus/runtime/sockets",
+    "src/consensus/runtime/simulated",
 ];
 
 /// The functions through which the product talks to the simulator. Mutating these calls would change the checker, not
@@ -433,7 +425,7 @@ mod tests {
             const fn f() { if a { b(); } }
             fn f() {
                 planted!(env, "bug" => if a { b(); });
-                env.reached("mark");
+                hooks::reached("mark");
                 db.observe(|| if a { b } else { c });
                 if a && env.buggify("site") {}
                 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `draw.json` | the sampling options and the sampled mutants |
 //! | `copy`, `target` | the instrumented repository and its build output |
-//! | `sim-node` or `sim` | the simulator binary, once the build has finished |
+//! | `sim` | the simulator binary, once the build has finished |
 //! | `surveys/NAME.json` | a profile's cases or a binary's tests, and the mutants that each reaches |
 //! | `verdicts/NUMBER.json` | a mutant's latest verdict |
 
@@ -45,10 +45,6 @@ pub struct Draw {
 impl Draw {
     pub fn has_server(&self) -> bool {
         self.profiles.iter().any(|profile| profile == "node" || NODE_SUBSETS.contains(&profile.as_str()))
-    }
-
-    fn program_name(&self) -> &'static str {
-        if self.has_server() { "sim-node" } else { "sim" }
     }
 }
 
@@ -185,12 +181,12 @@ impl Store {
         self.dir.join("copy")
     }
 
-    pub fn program(&self, draw: &Draw) -> PathBuf {
-        self.dir.join(draw.program_name())
+    pub fn program(&self) -> PathBuf {
+        self.dir.join("sim")
     }
 
-    pub fn save_program(&self, draw: &Draw, executable: &Path) -> Result<()> {
-        write_atomically(&self.program(draw), |temporary| fs::copy(executable, temporary).map(drop))
+    pub fn save_program(&self, executable: &Path) -> Result<()> {
+        write_atomically(&self.program(), |temporary| fs::copy(executable, temporary).map(drop))
     }
 
     pub fn draw(&self) -> Result<Draw> {
@@ -226,8 +222,8 @@ impl Store {
     }
 
     /// Deletes the simulator binary along with the surveys, which are only valid for that build.
-    pub fn remove_build(&self, draw: &Draw) -> Result<()> {
-        remove(&self.program(draw))?;
+    pub fn remove_build(&self) -> Result<()> {
+        remove(&self.program())?;
         remove(&self.dir.join("surveys"))
     }
 

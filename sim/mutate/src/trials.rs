@@ -56,7 +56,7 @@ pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> 
 
 fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result<Survey> {
     let hits = HitsFile::create(store, draw)?;
-    let mut simulator = Simulator::new(&store.program(draw)).env("AIDB_MUTANT_HITS", &hits.path);
+    let mut simulator = Simulator::new(&store.program()).env("AIDB_MUTANT_HITS", &hits.path);
     let mut survey = Survey::new(profile);
 
     while survey.cost < budget || survey.passed.is_empty() {
@@ -109,7 +109,7 @@ pub fn try_mutant(
         return Ok(Verdict::NotReached);
     }
 
-    let program = store.program(draw);
+    let program = store.program();
     let mut simulator = Simulator::new(&program).env("AIDB_MUTANT", number.to_string());
     let (mut runs, mut changed_runs, mut cost) = Verdict::progress(earlier);
 

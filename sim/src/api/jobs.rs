@@ -1,11 +1,12 @@
 //! [`spawn_blocking`]: blocking work on a simulated thread of the calling host.
 
 use super::services::allows_panics;
+use crate::Simulated;
 use crate::runtime::tasks::BLOCKING_CALL;
 use crate::runtime::{host, world};
-use aidb::env::Env;
 use aidb_engine::base::panics::message;
 use aidb_engine::blocking::JobEvent;
+use aidb_env::hooks;
 use std::panic::resume_unwind;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -74,12 +75,12 @@ pub(super) fn offload<R: Send + 'static>(job: impl FnOnce() -> R + Send + 'stati
 fn start(job: Box<dyn FnOnce() + Send>) {
     let env = host::env();
     let id = (&raw const *job).addr();
-    env.observe(&JobEvent::Submitted(id));
+    hooks::observe(&JobEvent::Submitted(id));
     let node = env.process().node;
     host::world().machines.borrow_mut().get(node).unfinished_jobs += 1;
     // This fails only while the host is being killed.
     let _ = env.spawn_blocking(Box::new(move || {
-        host::env().observe(&JobEvent::Started(id));
+        hooks::observe(&JobEvent::Started(id));
         job();
         host::world().machines.borrow_mut().get(node).unfinished_jobs -= 1;
     }));

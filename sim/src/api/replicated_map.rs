@@ -1,9 +1,9 @@
 //! [`map`]: reads a replicated map's contents in the check phase of a multi-node test.
 
-use crate::SimEnv;
 use aidb::replicated::View;
 use aidb::{Options, Result};
 use aidb_consensus::replicated::load_stopped;
+use aidb_env::Env;
 use std::path::Path;
 
 /// Reads the map that the test's nodes left in `dir`, without starting them.
@@ -13,7 +13,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// Fails if no node has a map in `dir`, or if one is still open or corrupted.
-pub fn map(disks: &[SimEnv], dir: impl AsRef<Path>) -> Result<View> {
+pub fn map(disks: &[Env], dir: impl AsRef<Path>) -> Result<View> {
     map_with(disks, dir, Options::default())
 }
 
@@ -21,6 +21,6 @@ pub fn map(disks: &[SimEnv], dir: impl AsRef<Path>) -> Result<View> {
 ///
 /// # Errors
 /// Same as [`map`].
-pub fn map_with(disks: &[SimEnv], dir: impl AsRef<Path>, options: Options) -> Result<View> {
+pub fn map_with(disks: &[Env], dir: impl AsRef<Path>, options: Options) -> Result<View> {
     load_stopped(disks, dir.as_ref(), options)
 }

@@ -6,19 +6,19 @@
 //!
 //! # Example
 //! ```
-//! use aidb::lsm::{Engine, Options};
+//! use aidb::lsm::{DB, Options};
 //! use aidb_sim::{Loss, story};
 //!
 //! // Acknowledged data must survive a power loss at any disk write.
 //! let ios = story::at_each(
 //!     |io| aidb_sim::FaultEvent::power_loss(io, true, Loss::ALL),
 //!     |harness| {
-//!         let put = |env: &aidb_sim::SimEnv| {
-//!             let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+//!         let put = |_: &aidb::env::Env| {
+//!             let db = DB::open("/db", Options::default())?;
 //!             db.put("key", "value")
 //!         };
 //!         let (_, acknowledged) = story::process(harness, put);
-//!         let read = story::healed(harness, |env| Engine::open_in(env.clone(), "/db", Options::default())?.get("key"));
+//!         let read = story::healed(harness, |_| DB::open("/db", Options::default())?.get("key"));
 //!         if matches!(acknowledged, Some(Ok(()))) {
 //!             assert_eq!(read.as_deref(), Some(&b"value"[..]));
 //!         }
@@ -28,8 +28,8 @@
 //! ```
 
 use crate::test_scale::sampled;
-use crate::{Exit, FaultEvent, FaultPlan, Harness, Loss, LossMode, Outcome, Schedule, SimEnv, WorldConfig, run};
-use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::{Exit, FaultEvent, FaultPlan, Harness, Loss, LossMode, Outcome, Schedule, WorldConfig, run};
+use aidb::env::{Env, OpenMode, SyncKind};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -91,7 +91,7 @@ pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
 }
 
 /// Runs the process once, and returns how it ended and its result, if it returned one.
-pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> T + 'static) -> (Exit, Option<T>) {
+pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&Env) -> T + 'static) -> (Exit, Option<T>) {
     let result = Rc::new(RefCell::new(None));
     let result_slot = Rc::clone(&result);
     let exit = harness.run_process(move |env| *result_slot.borrow_mut() = Some(scenario(&env)));
@@ -104,7 +104,7 @@ pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv)
 ///
 /// # Panics
 /// Panics if the closure fails or does not finish.
-pub fn healed<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> aidb::Result<T> + 'static) -> T {
+pub fn healed<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&Env) -> aidb::Result<T> + 'static) -> T {
     harness.set_faults(false);
     harness.set_crashes(false);
     let (exit, result) = process(harness, scenario);

@@ -5,7 +5,7 @@
 //! [`roll`], a pure function of seed, site and index.
 //!
 //! The world calls the chooser on its own thread. Workloads reach it through [`crate::Harness::below`] and
-//! [`crate::SimEnv::below`].
+//! [`crate::Simulated::below`].
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};

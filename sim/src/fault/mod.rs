@@ -482,9 +482,9 @@ pub struct FaultConfig {
     pub spurious_wakeup: Rate,
     /// The wall-clock drift, in parts per million.
     pub wall_drift_ppm: i32,
-    /// Whether [`aidb::env::Env::buggify`] sites may fire. In AiDb's own workloads, it also lowers a few limits.
+    /// Whether `hooks::buggify` sites may fire. In AiDb's own workloads, it also lowers a few limits.
     pub buggify: bool,
-    /// Whether the seed may lower internal limits so that small data sets reach them. See [`aidb::env::Env::limit`].
+    /// Whether the seed may lower internal limits so that small data sets reach them. See `hooks::limit`.
     pub low_limits: bool,
 }
 

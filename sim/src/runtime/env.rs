@@ -1,33 +1,21 @@
-//! [`SimEnv`]: the simulator's implementation of [`Env`].
+//! The [`Env`] of a simulated process, and [`Simulated`], which has the calls that only such an environment offers.
 //!
 //! [`crate::Harness::run_process`] passes one to the main thread each time the process starts. All state lives in the
-//! world, so the environment is just an ID. It is `Send` and cheap to clone, as the trait requires, and becomes invalid
-//! when the process restarts.
+//! world, so the environment is just an ID, which becomes invalid when the process restarts.
 
-use crate::base::chooser::{Stream, roll};
+use crate::base::chooser::Stream;
 use crate::base::trace::Event;
 use crate::fault::{Fault, FaultEvent};
-use crate::host;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::scheduler::{Process, Reason};
-use crate::runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
-use crate::runtime::tasks::{JOB_THREAD, TaskMode, blocking_fiber};
+use crate::runtime::sync::join_handle;
+use crate::runtime::tasks::{JOB_THREAD, blocking_fiber};
 use crate::runtime::world::{self, Caller, World, caller};
-use aidb::env::{Env, Mono, Wall};
-use aidb_engine::base::hash::hash64;
-use aidb_engine::env::ThreadMarks;
-use aidb_engine::env::knob::KnobCrossed;
+use aidb_env::{Clock, Env, Host, Job, JoinHandle, Mono, Wall, threads};
 use std::io;
-use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
-
-/// The simulated environment of the process under test.
-#[derive(Clone, Debug)]
-pub struct SimEnv {
-    /// The process's disk. If `None`, each call uses whichever process is currently running.
-    disk: Option<SimDisk>,
-}
 
 /// Rounding tolerance between two clock readings, in microseconds.
 const ROUNDING_TOLERANCE_US: u64 = 2;
@@ -88,11 +76,11 @@ pub fn clock_restarts(closed: bool) {
 }
 
 /// Returns the current world, or `None` if called outside a simulation or from a dying fiber.
-fn live_world() -> Option<Rc<World>> {
+pub(super) fn live_world() -> Option<Rc<World>> {
     if let Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) = caller() { Some(world) } else { None }
 }
 
-/// See [`SimEnv::tell`].
+/// See [`Simulated::tell`].
 pub fn tell(text: impl FnOnce() -> String) {
     if let Some(world) = live_world() {
         world.core.borrow_mut().annotate(Event::Told, text);
@@ -110,54 +98,42 @@ pub fn has_bad_sectors() -> bool {
     world::current().is_some_and(|world| world.core.borrow().faults.fired.iter().any(is_sticky))
 }
 
-impl SimEnv {
-    /// An environment that refers to whichever process is calling it. Like `StdEnv` it is stateless, so the server can
-    /// use it anywhere.
-    #[doc(hidden)]
-    pub const RUNNING: SimEnv = SimEnv { disk: None };
-
-    #[doc(hidden)]
-    pub fn new(process: Process) -> SimEnv {
-        SimEnv { disk: Some(SimDisk::new(process)) }
-    }
-
-    #[doc(hidden)]
-    pub fn process(&self) -> Process {
-        match &self.disk {
-            Some(disk) => disk.process,
-            None => host::process(&host::world()),
+/// Reports a violation and ends the run by killing every fiber.
+pub fn violation(kind: &str, message: impl Into<String>) -> ! {
+    if let Some(world) = world::current() {
+        world.violate(kind, message.into());
+        if let Caller::Fiber(world, _) = caller() {
+            world.halt();
         }
+    }
+    panic!("the test body was aborted by a violation: {kind}");
+}
+
+/// The calls that the [`Env`] of a simulated process offers to a test.
+pub trait Simulated {
+    /// Returns the process's disk.
+    #[doc(hidden)]
+    fn sim_disk(&self) -> &SimDisk;
+
+    #[doc(hidden)]
+    fn process(&self) -> Process {
+        self.sim_disk().process
     }
 
     /// Returns the process's incarnation number, which starts at 1 and increases with each restart.
-    pub fn incarnation(&self) -> u64 {
+    fn incarnation(&self) -> u64 {
         self.process().incarnation
     }
 
     /// Spawns a workload thread. Unlike with [`Env::spawn`], `body` need not be `Send`, because all fibers share one OS
     /// thread.
-    pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
-        self.spawn_boxed(name.into(), Box::new(body))
-    }
-
-    fn spawn_boxed(&self, name: String, body: Box<dyn FnOnce()>) -> SimJoin {
-        let process = self.process();
-        match caller() {
-            Caller::Fiber(world, me) => {
-                let fiber = world.spawn(process.node, name, body);
-                world.switch_point(me);
-                SimJoin { fiber, process }
-            }
-            Caller::Task(world) => world.spawn_from_task(process, name, body),
-            Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
-            Caller::Outside => panic!("{}", world::outside()),
-            Caller::Body(_) => panic!("threads must be spawned inside Harness::run_process"),
-        }
+    fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> JoinHandle {
+        self.process().spawn_fiber(name.into(), Box::new(body))
     }
 
     /// Runs `body` as the build `code_id` of an application. Other code, such as a user's own test, has no code ID.
     #[doc(hidden)]
-    pub fn as_build<T>(&self, code_id: u64, body: impl FnOnce() -> T) -> T {
+    fn as_build<T>(&self, code_id: u64, body: impl FnOnce() -> T) -> T {
         let set = |code_id| {
             if let Caller::Fiber(world, me) = caller() {
                 world.core.borrow_mut().threads[me as usize].code_id = code_id;
@@ -170,17 +146,17 @@ impl SimEnv {
     }
 
     /// Returns a number below `n` for the workload, decided by the chooser.
-    pub fn below(&self, n: u64) -> u64 {
+    fn below(&self, n: u64) -> u64 {
         live_world().map_or(0, |world| world.core.borrow_mut().chooser.below(Stream::Workload, n))
     }
 
     /// Returns 64 random bits for the workload.
-    pub fn bits(&self) -> u64 {
+    fn bits(&self) -> u64 {
         live_world().map_or(0, |world| world.core.borrow_mut().chooser.bits(Stream::Workload))
     }
 
     /// Records a workload event in the run's hash and trace.
-    pub fn note(&self, value: u64, text: impl FnOnce() -> String) {
+    fn note(&self, value: u64, text: impl FnOnce() -> String) {
         if let Some(world) = live_world() {
             world.core.borrow_mut().event_named(Event::Note, value, 0, text);
         }
@@ -189,7 +165,7 @@ impl SimEnv {
     /// Adds an annotation to the trace, for example to describe a call or an acknowledgement.
     ///
     /// `text` is called only if a trace is being recorded. Annotations do not affect the run.
-    pub fn tell(&self, text: impl FnOnce() -> String) {
+    fn tell(&self, text: impl FnOnce() -> String) {
         match self.process().node {
             0 => tell(text),
             node => tell(|| format!("node {node}: {}", text())),
@@ -197,53 +173,54 @@ impl SimEnv {
     }
 
     /// Returns the highest wall-clock reading so far in microseconds since 1970, or 0 if the clock was never read.
-    pub fn wall_peak_us(&self) -> u64 {
+    fn wall_peak_us(&self) -> u64 {
         world::current().map_or(0, |world| world.core.borrow().wall_peak_us)
     }
 
     /// Returns the faults that had an effect so far.
-    pub fn fired(&self) -> Vec<crate::FaultEvent> {
+    fn fired(&self) -> Vec<FaultEvent> {
         world::current().map_or_else(Vec::new, |world| world.core.borrow().faults.fired.clone())
     }
 
     /// Reports a violation and ends the run by killing every fiber.
-    pub fn violation(&self, kind: &str, message: impl Into<String>) -> ! {
-        if let Some(world) = world::current() {
-            world.violate(kind, message.into());
-            if let Caller::Fiber(world, _) = caller() {
-                world.halt();
-            }
-        }
-        panic!("the test body was aborted by a violation: {kind}");
+    fn violation(&self, kind: &str, message: impl Into<String>) -> ! {
+        violation(kind, message)
     }
 }
 
-impl Env for SimEnv {
-    type RawMutex = SimRawMutex;
-    type RawRwLock = SimRawRwLock;
-    type Condvar = SimCondvar;
-    type Join = SimJoin;
-    type Disk = SimDisk;
+impl Simulated for Env {
+    fn sim_disk(&self) -> &SimDisk {
+        self.disk_as().unwrap_or_else(|| panic!("{}", world::outside()))
+    }
+}
 
-    fn disk(&self) -> &SimDisk {
-        match &self.disk {
-            Some(disk) => disk,
-            None => host::disk(),
+impl Process {
+    /// Returns a new environment for this process.
+    pub fn env(self) -> Env {
+        let process = Arc::new(self);
+        Env::new(process.clone(), Arc::new(SimDisk::new(self)), process)
+    }
+
+    fn spawn_fiber(self, name: String, body: Box<dyn FnOnce()>) -> JoinHandle {
+        match caller() {
+            Caller::Fiber(world, me) => {
+                let fiber = world.spawn(self.node, name, body);
+                world.switch_point(me);
+                join_handle(self, fiber)
+            }
+            Caller::Task(world) => world.spawn_from_task(self, name, body),
+            Caller::Dying => join_handle(Process { incarnation: 0, ..self }, 0),
+            Caller::Outside => panic!("{}", world::outside()),
+            Caller::Body(_) => panic!("threads must be spawned inside Harness::run_process"),
         }
     }
+}
 
-    fn hold_dir(&self, dir: &Path) -> io::Result<SimEnv> {
-        Ok(SimEnv { disk: Some(self.disk().hold_dir(dir)?) })
-    }
-
-    fn share_held_dirs(&self) {
-        self.disk().share_held_dirs();
-    }
-
+impl Clock for Process {
     fn now(&self) -> Mono {
         match caller() {
             Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) => {
-                let node = self.process().node;
+                let node = self.node;
                 let mut core = world.core.borrow_mut();
                 core.now_ns += 1;
                 let now = core.faults.clocks[usize::from(node)].shows(core.now_ns);
@@ -258,7 +235,7 @@ impl Env for SimEnv {
     fn wall(&self) -> Wall {
         match caller() {
             Caller::Fiber(world, _) => {
-                let node = self.process().node;
+                let node = self.node;
                 let mut core = world.core.borrow_mut();
                 if let Some(micros) = core.faults.wall_step() {
                     core.jump_wall_clock(node, micros);
@@ -268,7 +245,7 @@ impl Env for SimEnv {
                 core.event(Event::Wall, wall, 0);
                 Wall(wall)
             }
-            Caller::Body(world) | Caller::Task(world) => Wall(world.core.borrow().wall_us(self.process().node)),
+            Caller::Body(world) | Caller::Task(world) => Wall(world.core.borrow().wall_us(self.node)),
             Caller::Dying | Caller::Outside => Wall(0),
         }
     }
@@ -276,7 +253,7 @@ impl Env for SimEnv {
     fn sleep(&self, duration: Duration) {
         if let Some((world, me)) = blocking_fiber() {
             let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-            let node = self.process().node;
+            let node = self.node;
             let sleep_ns = {
                 let mut core = world.core.borrow_mut();
                 core.event(Event::Sleep, ns, 0);
@@ -286,7 +263,9 @@ impl Env for SimEnv {
             world.wakeup_point(me, node);
         }
     }
+}
 
+impl Host for Process {
     fn rand_u64(&self) -> u64 {
         let Some(world) = live_world() else { return 0 };
         let mut core = world.core.borrow_mut();
@@ -295,111 +274,23 @@ impl Env for SimEnv {
         bits
     }
 
-    fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<SimJoin> {
+    fn spawn(&self, name: &'static str, body: Job) -> io::Result<JoinHandle> {
         match caller() {
             Caller::Dying => Err(io::Error::other("the process is being killed")),
-            _ => Ok(self.spawn_local(name, body)),
+            _ => Ok(self.spawn_fiber(name.into(), body)),
         }
+    }
+
+    fn spawn_blocking(&self, job: Job) -> io::Result<()> {
+        if threads::may_block() {
+            return self.spawn(JOB_THREAD, job).map(drop);
+        }
+        crate::host::world().spawn_from_task(*self, JOB_THREAD.to_owned(), job);
+        Ok(())
     }
 
     fn code_id(&self, _functions: &[usize]) -> Option<u64> {
         let Caller::Fiber(world, me) = caller() else { return None };
         world.core.borrow().threads[me as usize].code_id
-    }
-
-    fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-        if self.may_block() {
-            return self.spawn(JOB_THREAD, job).map(drop);
-        }
-        host::world().spawn_from_task(self.process(), JOB_THREAD.to_owned(), job);
-        Ok(())
-    }
-
-    fn may_block(&self) -> bool {
-        world::current().is_none_or(|world| world.tasks.mode.get() == TaskMode::Idle)
-    }
-
-    fn yield_point(&self) {
-        if let Caller::Fiber(world, me) = caller() {
-            world.core.borrow_mut().event(Event::Yield, 0, 0);
-            world.yield_point(me);
-        }
-    }
-
-    fn race_point(&self) {
-        if let Caller::Fiber(world, me) = caller() {
-            world.race_point(me);
-        }
-    }
-
-    fn with_thread_marks<T>(&self, access: impl Fn(&mut ThreadMarks) -> T) -> T {
-        // This ignores whether the fiber is dying, because a mark is also restored while a caught panic unwinds.
-        let world = world::current();
-        let core = world.as_ref().and_then(|world| Some((world.running(), world.core.try_borrow_mut().ok()?)));
-        match core {
-            Some((Some(fiber), mut core)) => access(&mut core.threads[fiber as usize].marks),
-            Some((None, mut core)) => access(&mut core.body_marks),
-            None => access(&mut ThreadMarks::default()),
-        }
-    }
-
-    fn buggify(&self, site: &'static str) -> bool {
-        let Caller::Fiber(world, _) = caller() else { return false };
-        let mut core = world.core.borrow_mut();
-        if !core.faults.config.buggify {
-            return false;
-        }
-
-        let seed = world.seed();
-        if !roll(seed, site, 0).is_multiple_of(4) {
-            return false;
-        }
-
-        let call = core.buggify_call(site);
-        let fires = roll(seed, site, call).is_multiple_of(4);
-        core.event(Event::Buggify, hash64(site.as_bytes(), 0), u64::from(fires));
-        fires
-    }
-
-    fn limit(&self, name: &'static str, default: u64) -> u64 {
-        if let Some(world) = live_world()
-            && let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name)
-        {
-            return *limit;
-        }
-        // Destructors in a dying fiber must see the values that their data structures were built with.
-        world::current().map_or(default, |world| world.knobs.value(name, default, |text| tell(|| text)))
-    }
-
-    fn reached(&self, point: &'static str) {
-        if let Caller::Fiber(world, _) | Caller::Task(world) = caller() {
-            let mut core = world.core.borrow_mut();
-            core.coverage_points.insert(point);
-            core.event_named(Event::Mark, hash64(point.as_bytes(), 0), 0, || point.to_owned());
-        }
-        self.observe(&point);
-    }
-
-    fn observe(&self, event: &dyn std::any::Any) {
-        if let Some(KnobCrossed(name)) = event.downcast_ref() {
-            if let Some(world) = world::current() {
-                world.knobs.cross(name);
-            }
-            return;
-        }
-        if let Some(job) = event.downcast_ref()
-            && let Some(world) = live_world()
-        {
-            return world.track_job(self.process().node, *job);
-        }
-        let Caller::Fiber(world, me) = caller() else { return };
-        world.survey_event(me, event);
-        if let Some(observer) = world.observer.get() {
-            observer(event);
-        }
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        live_world().is_some_and(|world| world.planted(name))
     }
 }

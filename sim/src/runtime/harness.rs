@@ -1,15 +1,16 @@
 //! [`run`] executes one simulation, and [`Harness`] lets the test body control it.
 
+use crate::Simulated;
 use crate::base::chooser::{Stream, roll};
 use crate::base::trace::{Event, mix};
 use crate::fault::{At, FaultEvent, Loss};
 use crate::runtime::config::{Damage, Outcome, Violation, WorldConfig};
 use crate::runtime::disk::{DiskState, FileContent};
-use crate::runtime::env::SimEnv;
 use crate::runtime::fiber::install_panic_hook;
 use crate::runtime::sanitizer::SanitizerGuard;
 use crate::runtime::scheduler::{NODES_MAX, Process};
 use crate::runtime::world::{self, World};
+use aidb_env::Env;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -43,7 +44,7 @@ impl Harness {
     ///
     /// Each subsequent call is a restart, and applies at-rest corruption first. Returns [`Exit::Violated`] immediately
     /// if the run already has a violation.
-    pub fn run_process(&mut self, main: impl FnOnce(SimEnv) + 'static) -> Exit {
+    pub fn run_process(&mut self, main: impl FnOnce(Env) + 'static) -> Exit {
         if self.violated() {
             return Exit::Violated;
         }
@@ -94,8 +95,8 @@ impl Harness {
     }
 
     /// Returns an environment for the test body. Its disk operations are not counted and are never hit by faults.
-    pub fn env(&self) -> SimEnv {
-        SimEnv::new(Process { node: 0, incarnation: self.incarnations() })
+    pub fn env(&self) -> Env {
+        Process { node: 0, incarnation: self.incarnations() }.env()
     }
 
     /// Returns every file with its visible and durable contents.
@@ -211,7 +212,7 @@ pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
 pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnOnce(&mut Harness)) -> Outcome {
     let _sanitizer = SanitizerGuard::begin();
     install_panic_hook();
-    crate::runtime::probes::HOOKS.install();
+    crate::runtime::hooks::install();
     let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));
     world.core.borrow_mut().names = names;
     let guard = world::enter(&world);

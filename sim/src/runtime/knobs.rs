@@ -1,4 +1,4 @@
-//! The values of [`Env::limit`] in a world, and the record of which knobs a run has crossed.
+//! The values of `hooks::limit` in a world, and the record of which knobs a run has crossed.
 //!
 //! A *knob* is a threshold that a layer of AiDb declares with a production value and a minimum. The seed decides which
 //! knobs are lowered, within the bounds that the fault configuration sets:
@@ -16,10 +16,7 @@
 
 use crate::base::chooser::roll;
 use crate::runtime::config::WorldConfig;
-use crate::runtime::env::SimEnv;
-use crate::runtime::world;
-use aidb::env::Env;
-use aidb_engine::env::knob::{KnobCrossed, KnobSpec};
+use aidb_env::knob::KnobSpec;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -70,11 +67,6 @@ thread_local! {
     static RECORDING: RefCell<Option<Rc<Recording>>> = const { RefCell::new(None) };
 }
 
-/// Returns whether the caller is in a world that varies its knobs.
-fn is_varied() -> bool {
-    world::try_current().is_some_and(|world| world.varies_knobs)
-}
-
 /// Returns how the worlds that `run` creates use each knob that they read. Those in `kept` are not lowered.
 pub fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, KnobUse>) {
     let recording = Rc::new(Recording { kept: kept.iter().cloned().collect(), uses: RefCell::default() });
@@ -82,18 +74,6 @@ pub fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMap<&'sta
     let result = run();
     RECORDING.set(None);
     (result, recording.uses.take())
-}
-
-/// Returns a knob's value for code that has no environment.
-pub(crate) fn current_limit(name: &'static str, production: u64) -> u64 {
-    if is_varied() { SimEnv::RUNNING.limit(name, production) } else { production }
-}
-
-/// Records a crossing for code that has no environment.
-pub(crate) fn current_crossed(name: &'static str) {
-    if is_varied() {
-        SimEnv::RUNNING.observe(&KnobCrossed(name));
-    }
 }
 
 /// What a run did with a knob.
@@ -230,6 +210,7 @@ impl Knobs {
 mod tests {
     use super::*;
     use crate::FaultConfig;
+    use aidb_env::hooks;
 
     fn config(seed: u64, low_limits: bool, buggify: bool) -> WorldConfig {
         WorldConfig { faults: FaultConfig { low_limits, buggify, ..FaultConfig::default() }, ..WorldConfig::calm(seed) }
@@ -284,10 +265,10 @@ mod tests {
     fn a_recording_shows_what_was_lowered_and_crossed() {
         let name = "lsm.group_bytes";
         let config = (0..).map(|seed| varied(seed, true, true)).find(|world| lowered(world).contains(&name));
-        let body = |harness: &mut crate::Harness| {
-            current_limit(name, 1 << 20);
-            harness.env().limit("lsm.recent", 1 << 20);
-            current_crossed(name);
+        let body = |_: &mut crate::Harness| {
+            hooks::limit(name, 1 << 20);
+            hooks::limit("lsm.recent", 1 << 20);
+            aidb_env::simulation::running().unwrap().knob_crossed(name);
         };
         let run = || crate::run(config.as_ref().unwrap(), body);
 

@@ -3,17 +3,12 @@
 use crate::base::chooser::roll;
 use crate::base::trace::{Event, mix};
 use crate::fault::FaultConfig;
-use crate::runtime::knobs;
 use crate::runtime::world::{Caller, caller};
-use aidb_engine::env::probes::ProbeHooks;
 use std::panic::Location;
 
 /// Prefixes of the entries in `Outcome::marks` for a `sometimes!` that was true, and for one that was only false.
 pub(crate) const SATISFIED: &str = "sometimes: ";
 pub(crate) const UNSATISFIED: &str = "never: ";
-
-pub(crate) const HOOKS: ProbeHooks =
-    ProbeHooks { sometimes, buggify, limit: knobs::current_limit, knob_crossed: knobs::current_crossed };
 
 /// The macros that one run has reached.
 #[derive(Default)]
@@ -46,7 +41,7 @@ impl Probes {
     }
 }
 
-fn sometimes(condition: bool, label: &'static str) {
+pub(super) fn sometimes(condition: bool, label: &'static str) {
     let (Caller::Fiber(world, _) | Caller::Task(world) | Caller::Body(world)) = caller() else { return };
     let conditions = &mut world.core.borrow_mut().probes.conditions;
     match conditions.iter_mut().find(|(known, _)| *known == label) {
@@ -55,7 +50,7 @@ fn sometimes(condition: bool, label: &'static str) {
     }
 }
 
-fn buggify(site: &'static Location<'static>) -> bool {
+pub(super) fn buggify(site: &'static Location<'static>) -> bool {
     let (Caller::Fiber(world, _) | Caller::Task(world)) = caller() else { return false };
     let mut core = world.core.borrow_mut();
     let no_faults = FaultConfig { grows_in_order: core.faults.config.grows_in_order, ..FaultConfig::default() };

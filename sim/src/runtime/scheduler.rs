@@ -16,7 +16,7 @@ use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
 use crate::runtime::probes::Probes;
 use aidb_engine::base::hash::Map;
-use aidb_engine::env::ThreadMarks;
+use aidb_env::ThreadMarks;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

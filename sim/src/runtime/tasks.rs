@@ -10,9 +10,10 @@
 //! `a_blocking_call_in_a_task_is_explained`.
 #![cfg_attr(not(feature = "turmoil"), allow(dead_code, reason = "only service tests have tasks"))]
 
-use crate::SimJoin;
 use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::sync::join_handle;
 use crate::runtime::world::{Caller, World, caller};
+use aidb_env::JoinHandle;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -97,10 +98,10 @@ impl Tasks {
 
 impl World {
     /// Starts a thread without switching to it. If `process` is dead, `body` is dropped later, outside the runtime.
-    pub(crate) fn spawn_from_task(&self, process: Process, name: String, body: Box<dyn FnOnce()>) -> SimJoin {
+    pub(crate) fn spawn_from_task(&self, process: Process, name: String, body: Box<dyn FnOnce()>) -> JoinHandle {
         if self.tasks.mode.get() == TaskMode::Dropping || self.tasks.dead.borrow().contains(&process.incarnation) {
             self.tasks.orphaned_jobs.borrow_mut().push(body);
-            return SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } };
+            return join_handle(Process { incarnation: 0, ..process }, 0);
         }
         self.machines.borrow_mut().get(process.node).has_task_call = true;
         let fiber = self.spawn(process.node, name, body);
@@ -108,7 +109,7 @@ impl World {
         if core.faults.is_service && core.is_paused(process.node) {
             core.pause_node(process.node);
         }
-        SimJoin { fiber, process }
+        join_handle(process, fiber)
     }
 
     /// Returns the calling task's node. Panics unless the task may take locks and read files.

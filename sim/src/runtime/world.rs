@@ -49,6 +49,7 @@ mod current {
     use super::{Cell, Rc, RefCell, World};
     thread_local! {
         pub(super) static WORLD: RefCell<Option<Rc<World>>> = const { RefCell::new(None) };
+        pub(super) static IS_SIMULATING: Cell<bool> = const { Cell::new(false) };
         pub(super) static BODY_PANIC: Cell<Option<String>> = const { Cell::new(None) };
     }
 }
@@ -79,12 +80,11 @@ pub struct World {
     crash: Cell<Option<Crash>>,
     planted: Vec<String>,
     abandons_threads: bool,
-    pub(super) varies_knobs: bool,
     seed: u64,
     heartbeat: Option<Arc<Heartbeat>>,
 }
 
-/// A checker callback that receives the events passed to [`Env::observe`](aidb::env::Env::observe).
+/// A checker callback that receives the events passed to [`hooks::observe`](aidb_env::hooks::observe).
 type Observer = Box<dyn Fn(&dyn std::any::Any)>;
 
 /// How a process dies.
@@ -179,6 +179,27 @@ pub(crate) fn try_current() -> Option<Rc<World>> {
     current::WORLD.try_with(|world| world.try_borrow().ok()?.clone()).ok()?
 }
 
+/// Returns whether a world runs on this OS thread, and the caller has not [stepped out](unsimulated) of it.
+#[inline]
+pub(crate) fn is_simulating() -> bool {
+    current::IS_SIMULATING.get()
+}
+
+/// Runs `work` as if there were no simulation, for a checker that uses the code under test. Its locks, knobs and planted
+/// bugs then leave no trace in the run.
+pub fn unsimulated<T>(work: impl FnOnce() -> T) -> T {
+    struct Resume(bool);
+
+    impl Drop for Resume {
+        fn drop(&mut self) {
+            current::IS_SIMULATING.set(self.0);
+        }
+    }
+
+    let _resume = Resume(current::IS_SIMULATING.replace(false));
+    work()
+}
+
 /// Records a panic that occurred inside a simulation. Returns false if the previous panic hook should handle it.
 pub(crate) fn note_panic(message: String) -> bool {
     let Some(world) = current() else { return false };
@@ -251,6 +272,7 @@ pub(crate) fn enter(world: &Rc<World>) -> EnterGuard {
         let previous = current.borrow_mut().replace(Rc::clone(world));
         assert!(previous.is_none(), "simulations cannot be nested");
     });
+    current::IS_SIMULATING.set(true);
     EnterGuard
 }
 
@@ -259,6 +281,7 @@ pub(crate) struct EnterGuard;
 
 impl Drop for EnterGuard {
     fn drop(&mut self) {
+        current::IS_SIMULATING.set(false);
         current::WORLD.with(|current| current.borrow_mut().take());
     }
 }
@@ -271,7 +294,6 @@ impl World {
             disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             planted: config.planted.iter().cloned().collect(),
             abandons_threads: config.abandons_threads,
-            varies_knobs: config.varies_knobs,
             seed: config.seed,
             heartbeat: Heartbeat::for_new_world(config.seed),
             surveys: Surveys::for_new_world(),

@@ -3,9 +3,10 @@
 use super::{busy, busy_body, process};
 use crate::{
     At, ChooserConfig, Damage, Exit, Explorer, Fault, FaultConfig, FaultEvent, FaultPlan, Harness, Loss, Rate,
-    Schedule, WorldConfig, run,
+    Schedule, Simulated, WorldConfig, run,
 };
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, SyncKind, read_file};
+use aidb::env::{OpenMode, SyncKind, read_file};
+use aidb_env::hooks;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
@@ -126,9 +127,9 @@ fn buggify_sites_are_active_in_a_quarter_of_the_runs() {
         let count = Rc::new(Cell::new(0_usize));
         let shared = Rc::clone(&count);
         let faults = FaultConfig { buggify: true, ..FaultConfig::default() };
-        process(&WorldConfig { faults, ..WorldConfig::calm(seed) }, move |env| {
+        process(&WorldConfig { faults, ..WorldConfig::calm(seed) }, move |_| {
             for _ in 0..100 {
-                if env.buggify("site") {
+                if hooks::buggify("site") {
                     shared.set(shared.get() + 1);
                 }
             }

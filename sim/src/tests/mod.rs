@@ -4,17 +4,16 @@
 mod faults;
 mod nodes;
 
-use crate::{Exit, FaultEvent, Harness, Outcome, Rate, Schedule, SimCondvar, SimEnv, Violation, WorldConfig, run};
-use aidb::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, EnvJoin, Mutex, OpenMode, RwLock, SyncKind};
+use crate::{Exit, FaultEvent, Harness, Outcome, Rate, Schedule, Simulated, Violation, WorldConfig, run};
+use aidb::env::{Condvar, Env, Mutex, OpenMode, RwLock, SyncKind};
+use aidb_env::hooks;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-type SimMutex<T> = Mutex<SimEnv, T>;
-
-fn process(config: &WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
+fn process(config: &WorldConfig, main: impl FnOnce(Env) + 'static) -> Outcome {
     run(config, |harness| {
         harness.run_process(main);
     })
@@ -29,7 +28,7 @@ fn random(seed: u64) -> WorldConfig {
 }
 
 /// Spawns `count` threads and joins them. `body` receives each thread's index.
-fn run_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64) + Clone + 'static) {
+fn run_threads(env: &Env, name: &str, count: u64, body: impl Fn(&Env, u64) + Clone + 'static) {
     let spawn = |number| {
         let body = body.clone();
         let thread_env = env.clone();
@@ -42,8 +41,8 @@ fn run_threads(env: &SimEnv, name: &str, count: u64, body: impl Fn(&SimEnv, u64)
 }
 
 /// A workload that exercises threads, locks, a condition variable, clocks and the disk, and then exits cleanly.
-fn busy(env: &SimEnv) {
-    let shared = Arc::new((SimMutex::new(0u64), SimCondvar::default()));
+fn busy(env: &Env) {
+    let shared = Arc::new((Mutex::new(0u64), Condvar::default()));
     env.disk().create_dir_all(Path::new("/db")).ok();
     let cloned = Arc::clone(&shared);
     run_threads(env, "worker", 4, move |env, number| {
@@ -51,7 +50,7 @@ fn busy(env: &SimEnv) {
         let Ok(file) = env.disk().open(&path, OpenMode::CreateNew) else { return };
         for round in 0..20 {
             let _ = file.write_at(&env.rand_u64().to_be_bytes(), round * 8);
-            if env.buggify("sleep") {
+            if hooks::buggify("sleep") {
                 env.sleep(Duration::from_micros(number * 10));
             }
             let mut count = cloned.0.lock();
@@ -64,7 +63,7 @@ fn busy(env: &SimEnv) {
             let _ = file.sync(SyncKind::Data);
         }
         let _ = env.disk().sync_dir(Path::new("/db"));
-        env.reached("worker done");
+        hooks::reached("worker done");
     });
     let _ = env.wall();
     env.note(*shared.0.lock(), String::new);
@@ -135,13 +134,13 @@ fn recording_adds_notes_without_changing_the_run() {
 fn mutex_provides_mutual_exclusion() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
-            let counter = Arc::new(SimMutex::new(0));
+            let counter = Arc::new(Mutex::new(0));
             let cloned = Arc::clone(&counter);
-            run_threads(&env, "adder", 5, move |env, _| {
+            run_threads(&env, "adder", 5, move |_, _| {
                 for _ in 0..10 {
                     let mut count = cloned.lock();
                     let before = *count;
-                    env.yield_point();
+                    hooks::yield_point();
                     *count = before + 1;
                 }
             });
@@ -153,12 +152,12 @@ fn mutex_provides_mutual_exclusion() {
 
 #[test]
 fn racy_update_is_found() {
-    let racy = |env: SimEnv| {
+    let racy = |env: Env| {
         let value = Rc::new(Cell::new(0));
         let cloned = Rc::clone(&value);
-        run_threads(&env, "racer", 2, move |env, _| {
+        run_threads(&env, "racer", 2, move |_, _| {
             let before = cloned.get();
-            env.yield_point();
+            hooks::yield_point();
             cloned.set(before + 1);
         });
         assert_eq!(value.get(), 2, "an update is lost");
@@ -170,7 +169,7 @@ fn racy_update_is_found() {
 fn deadlock_is_found_and_names_the_threads() {
     let found = (0..50).find_map(|seed| {
         let outcome = process(&random(seed), |env| {
-            let locks = Arc::new((SimMutex::new(()), SimMutex::new(())));
+            let locks = Arc::new((Mutex::new(()), Mutex::new(())));
             let other = Arc::clone(&locks);
             let thread = env.spawn("backwards", move || {
                 let _second = other.1.lock();
@@ -192,12 +191,11 @@ fn deadlock_is_found_and_names_the_threads() {
 #[test]
 fn lost_wakeup_is_found() {
     // The flag is checked outside the lock that the wait uses, so a notification in between is lost.
-    let program = |env: SimEnv| {
-        let shared = Arc::new((SimMutex::new(()), SimCondvar::default(), std::sync::atomic::AtomicBool::new(false)));
+    let program = |env: Env| {
+        let shared = Arc::new((Mutex::new(()), Condvar::default(), std::sync::atomic::AtomicBool::new(false)));
         let cloned = Arc::clone(&shared);
-        let thread_env = env.clone();
         let thread = env.spawn("setter", move || {
-            thread_env.yield_point();
+            hooks::yield_point();
             cloned.2.store(true, std::sync::atomic::Ordering::Relaxed);
             cloned.1.notify_one();
         });
@@ -217,7 +215,7 @@ fn correct_condvar_never_loses_a_wakeup() {
         let mut config = random(seed);
         config.faults.spurious_wakeup = Rate::one_in(4);
         let outcome = process(&config, |env| {
-            let queue = Arc::new((SimMutex::new(Vec::new()), Condvar::<SimEnv>::default()));
+            let queue = Arc::new((Mutex::new(Vec::new()), Condvar::default()));
             let cloned = Arc::clone(&queue);
             let consumer = env.spawn("consumer", move || {
                 for expected in 0..10 {
@@ -242,8 +240,8 @@ fn correct_condvar_never_loses_a_wakeup() {
 #[test]
 fn timed_wait_expires_on_time() {
     let outcome = process(&WorldConfig::calm(1), |env| {
-        let lock = SimMutex::new(());
-        let condvar = SimCondvar::default();
+        let lock = Mutex::new(());
+        let condvar = Condvar::default();
         let before = env.now();
         let mut guard = lock.lock();
         assert!(condvar.wait_for(&mut guard, Duration::from_secs(5)));
@@ -259,18 +257,18 @@ fn timed_wait_expires_on_time() {
 fn readers_share_and_writers_exclude() {
     for seed in 0..50 {
         let outcome = process(&random(seed), |env| {
-            let shared = Arc::new(RwLock::<SimEnv, _>::new((0, 0)));
+            let shared = Arc::new(RwLock::new((0, 0)));
             let cloned = Arc::clone(&shared);
-            run_threads(&env, "thread", 6, move |env, number| {
+            run_threads(&env, "thread", 6, move |_, number| {
                 for _ in 0..5 {
                     if number < 2 {
                         let mut pair = cloned.write();
                         pair.0 += 1;
-                        env.yield_point();
+                        hooks::yield_point();
                         pair.1 += 1;
                     } else {
                         let pair = cloned.read();
-                        env.yield_point();
+                        hooks::yield_point();
                         assert_eq!(pair.0, pair.1);
                     }
                 }
@@ -296,7 +294,7 @@ fn spinning_threads_make_progress_under_every_schedule() {
             let cloned = Rc::clone(&done);
             let thread = env.spawn_local("setter", move || cloned.set(true));
             while !done.get() {
-                env.yield_point();
+                hooks::yield_point();
             }
             thread.join();
         });
@@ -307,9 +305,9 @@ fn spinning_threads_make_progress_under_every_schedule() {
 #[test]
 fn endless_run_is_a_livelock() {
     let config = WorldConfig { steps_max: 10_000, ..WorldConfig::calm(1) };
-    let outcome = process(&config, |env| {
+    let outcome = process(&config, |_| {
         loop {
-            env.yield_point();
+            hooks::yield_point();
         }
     });
     assert_eq!(kind(&outcome), Violation::LIVELOCK);
@@ -317,10 +315,10 @@ fn endless_run_is_a_livelock() {
 
 #[test]
 fn thread_that_outlives_main_is_a_leak() {
-    let blocked = |env: SimEnv| {
+    let blocked = |env: Env| {
         env.spawn_local("left behind", || {
-            let lock = SimMutex::new(());
-            let condvar = SimCondvar::default();
+            let lock = Mutex::new(());
+            let condvar = Condvar::default();
             condvar.wait(&mut lock.lock());
         });
     };
@@ -328,7 +326,7 @@ fn thread_that_outlives_main_is_a_leak() {
     assert_eq!(kind(&outcome), Violation::LEAK);
     assert!(outcome.violation.unwrap().message.contains("'left behind'"));
     assert_eq!(process(&WorldConfig { leak_check: false, ..WorldConfig::calm(1) }, blocked).violation, None);
-    let exits_soon = |env: SimEnv| {
+    let exits_soon = |env: Env| {
         let thread_env = env.clone();
         env.spawn_local("ends soon", move || thread_env.sleep(Duration::from_secs(1)));
     };
@@ -339,7 +337,7 @@ fn thread_that_outlives_main_is_a_leak() {
 fn thread_panic_reports_message_and_location() {
     for seed in 0..20 {
         let outcome = process(&WorldConfig::calm(seed), |env| {
-            let lock = Arc::new(SimMutex::new(0));
+            let lock = Arc::new(Mutex::new(0));
             let held = Arc::clone(&lock);
             let thread = env.spawn("asserts", move || {
                 let _guard = held.lock();
@@ -378,8 +376,8 @@ fn first_checker_violation_ends_the_run() {
 
 /// A stand-in for an engine, whose destructor makes every kind of call that a real engine's might.
 struct FakeEngine {
-    env: SimEnv,
-    lock: Arc<SimMutex<u32>>,
+    env: Env,
+    lock: Arc<Mutex<u32>>,
     dropped: Rc<Cell<u32>>,
 }
 
@@ -390,9 +388,9 @@ impl Drop for FakeEngine {
         self.env.sleep(Duration::from_secs(1));
         assert!(self.env.disk().open(Path::new("/x"), OpenMode::CreateNew).is_err());
         assert!(self.env.spawn("too late", || ()).is_err());
-        SimCondvar::default().wait(&mut self.lock.lock());
-        SimCondvar::default().notify_all();
-        self.env.yield_point();
+        Condvar::default().wait(&mut self.lock.lock());
+        Condvar::default().notify_all();
+        hooks::yield_point();
     }
 }
 
@@ -404,12 +402,9 @@ fn killed_threads_unwind_without_blocking() {
         let outcome = run(&config, |harness| {
             let counter = Rc::clone(&dropped);
             let exit = harness.run_process(move |env| {
-                let lock = Arc::new(SimMutex::new(0));
-                let new_engine = |env: &SimEnv| FakeEngine {
-                    env: env.clone(),
-                    lock: Arc::clone(&lock),
-                    dropped: Rc::clone(&counter),
-                };
+                let lock = Arc::new(Mutex::new(0));
+                let new_engine =
+                    |env: &Env| FakeEngine { env: env.clone(), lock: Arc::clone(&lock), dropped: Rc::clone(&counter) };
                 let one = new_engine(&env);
                 let two = new_engine(&env);
                 let thread_env = env.clone();
@@ -435,12 +430,23 @@ fn killed_threads_unwind_without_blocking() {
 }
 
 #[test]
+fn a_lock_of_a_simulation_refuses_to_block_another_thread() {
+    let outcome = process(&WorldConfig::calm(1), |_| {
+        let lock = Arc::new(Mutex::new(()));
+        let other = Arc::clone(&lock);
+        let _held = lock.lock();
+        assert!(std::thread::spawn(move || drop(other.lock())).join().is_err(), "the lock has two holders");
+    });
+    assert_eq!(outcome.violation, None);
+}
+
+#[test]
 fn blocking_destructor_is_reported_without_hanging() {
     struct BlocksOnDrop;
     impl Drop for BlocksOnDrop {
         fn drop(&mut self) {
-            let lock = SimMutex::new(());
-            let condvar = SimCondvar::default();
+            let lock = Mutex::new(());
+            let condvar = Condvar::default();
             let mut guard = lock.lock();
             loop {
                 condvar.wait(&mut guard);
@@ -463,15 +469,15 @@ fn blocking_destructor_is_reported_without_hanging() {
 
 #[test]
 fn locks_work_outside_a_world_and_in_the_body() {
-    let lock = SimMutex::new(1);
+    let lock = Mutex::new(1);
     *lock.lock() += 1;
     assert!(lock.try_lock().is_some());
-    let rwlock = RwLock::<SimEnv, _>::new(1);
+    let rwlock = RwLock::new(1);
     assert_eq!((*rwlock.read(), *rwlock.read()), (1, 1));
     let slot = Rc::new(RefCell::new(None));
     let outcome = run(&WorldConfig::calm(0), |harness| {
         let cloned = Rc::clone(&slot);
-        harness.run_process(move |_| *cloned.borrow_mut() = Some(SimMutex::new(5)));
+        harness.run_process(move |_| *cloned.borrow_mut() = Some(Mutex::new(5)));
         assert_eq!(*slot.borrow().as_ref().expect("the process stored a mutex").lock(), 5);
     });
     assert_eq!(outcome.violation, None);
@@ -481,10 +487,10 @@ fn locks_work_outside_a_world_and_in_the_body() {
 #[test]
 fn planted_bugs_and_marks_are_seen() {
     let config = WorldConfig { planted: ["ack_early".to_owned()].into(), ..WorldConfig::calm(0) };
-    let outcome = process(&config, |env| {
-        assert!(env.planted("ack_early") && !env.planted("other"));
-        env.reached("a.b");
-        env.reached("a.b");
+    let outcome = process(&config, |_| {
+        assert!(hooks::planted("ack_early") && !hooks::planted("other"));
+        hooks::reached("a.b");
+        hooks::reached("a.b");
     });
     assert_eq!(outcome.violation, None);
     assert_eq!(outcome.marks.into_iter().collect::<Vec<_>>(), ["a.b"]);

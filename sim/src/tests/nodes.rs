@@ -1,8 +1,9 @@
 //! Multi-node tests, which check that a fault on one node does not affect the others.
 
 use crate::runtime::net::SimNet;
-use crate::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};
-use aidb::env::{Env, EnvJoin};
+use crate::runtime::nodes::run_node;
+use crate::{At, Fault, FaultEvent, Outcome, Simulated, WorldConfig, run};
+use aidb::env::Env;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,7 +27,7 @@ fn longest_gap(times: &[Duration]) -> Duration {
 }
 
 /// Exchanges frames with the other node for five seconds.
-fn exchange_frames(env: &SimEnv, node: u8, observed: &RefCell<Observations>) {
+fn exchange_frames(env: &Env, node: u8, observed: &RefCell<Observations>) {
     let net = SimNet::new(node, 2);
     let start = env.now();
     let receive_all = |wait| {
@@ -51,9 +52,8 @@ fn two_nodes(event: FaultEvent) -> (Outcome, [Observations; 2]) {
     let outcome = run(&WorldConfig { also: vec![event], ..WorldConfig::calm(1) }, |harness| {
         harness.run_process(move |env| {
             let start = |(node, observed): (u8, Rc<RefCell<Observations>>)| {
-                let supervisor_env = env.clone();
                 env.spawn_local("keeper", move || {
-                    supervisor_env.run_node(node, move |env| exchange_frames(&env, node, &observed));
+                    run_node(node, move |env| exchange_frames(&env, node, &observed));
                 })
             };
             let supervisors: Vec<_> = (1..).zip(shared).map(start).collect();

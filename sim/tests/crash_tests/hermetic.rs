@@ -2,9 +2,9 @@
 #![expect(clippy::disallowed_types, reason = "ordinary application code is the subject")]
 
 use crate::{assert_fails, is_child, run_child};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::yield_point;
 use aidb_sim::fs::blocking::{self as fs, File};
-use aidb_sim::{FaultConfig, Rate, Test};
+use aidb_sim::{FaultConfig, Rate, Simulated, Test};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -169,7 +169,7 @@ fn a_destructor_does_not_wait_for_a_killed_thread() {
                 let store = Store(Arc::new(Mutex::new(File::create("log")?)));
                 let shared = Store(Arc::clone(&store.0));
                 env.spawn_local("writer", move || drop(shared.fill())).join();
-                env.yield_point();
+                yield_point();
                 Ok::<_, io::Error>(())
             },
             |_, ()| Ok(()),

@@ -1,11 +1,11 @@
 //! A service whose clients only record their requests, and leave crashes and timeouts to the history checker.
 
 use crate::{assert_fails, sync};
-use aidb::env::Env;
+use aidb::env::{Env, planted};
 use aidb_sim::fs::blocking as fs;
 use aidb_sim::history::{History, Model};
 use aidb_sim::net::{TcpListener, TcpStream};
-use aidb_sim::{SimEnv, SimResult, Test};
+use aidb_sim::{SimResult, Test};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,26 +30,25 @@ impl Model for Counter {
 }
 
 /// Replaces the file for every request, so that no reply depends on unsynced data.
-fn execute(env: &SimEnv, increment: u8) -> io::Result<u8> {
+fn execute(increment: u8) -> io::Result<u8> {
     let count = increment + if fs::exists("count")? { fs::read("count")?[0] } else { 0 };
     let _ = fs::remove_file("new");
     fs::write("new", [count])?;
     sync("new")?;
     fs::rename("new", "count")?;
-    if !env.planted("rename_not_synced") {
+    if !planted("rename_not_synced") {
         sync(".")?;
     }
     Ok(count)
 }
 
-async fn serve(env: SimEnv) -> SimResult {
+async fn serve(_: Env) -> SimResult {
     aidb_sim::fs::try_exists("count").await?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
     loop {
         let (mut stream, _) = listener.accept().await?;
         let Ok(increment) = stream.read_u8().await else { continue };
-        let env = env.clone();
-        let count = aidb_sim::spawn_blocking(move || execute(&env, increment)).await??;
+        let count = aidb_sim::spawn_blocking(move || execute(increment)).await??;
         let _ = stream.write_u8(count).await;
     }
 }

@@ -1,10 +1,10 @@
 //! Generated inputs: how they shrink in each mode, and how a failure from a seed or a fuzzer replays.
 
 use crate::{assert_fails, is_child, run_child, sync};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::yield_point;
 use aidb_sim::fs::blocking as fs;
 use aidb_sim::net::{TcpListener, TcpStream};
-use aidb_sim::{FaultConfig, REPLAY, Rate, Test, roll};
+use aidb_sim::{FaultConfig, REPLAY, Rate, Simulated, Test, roll};
 use arbitrary::Arbitrary;
 use std::cell::Cell;
 use std::io;
@@ -135,7 +135,7 @@ fn an_input_shrinks_although_the_failure_needs_a_thread_switch() {
                     let count = Rc::clone(&count);
                     env.spawn_local("adder", move || {
                         let before = count.get();
-                        drop(aidb::env::Mutex::<aidb_sim::SimEnv, ()>::new(()).lock());
+                        drop(aidb::env::Mutex::<()>::new(()).lock());
                         count.set(before + 1);
                     })
                 };
@@ -143,7 +143,7 @@ fn an_input_shrinks_although_the_failure_needs_a_thread_switch() {
                     thread.join();
                 }
                 assert!(count.get() == ops.len(), "an update was lost");
-                env.yield_point();
+                yield_point();
                 Ok::<_, String>(())
             },
             |_, _, ()| Ok(()),

@@ -2,7 +2,7 @@
 
 use super::programs::said;
 use aidb::env::{Env, read_file, write_file_atomic};
-use aidb_sim::{FaultConfig, Rate, SimEnv, SimNode};
+use aidb_sim::{FaultConfig, Rate, SimNode, Simulated};
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(200);
 
-fn no_check<K>(_: &[SimEnv], _: &K) -> Result<(), String> {
+fn no_check<K>(_: &[Env], _: &K) -> Result<(), String> {
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Tests the contents of the HTML run report, and how a browser renders it.
 
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb_sim::{Outcome, WorldConfig, page, run};
+use aidb::env::OpenMode;
+use aidb_sim::{Outcome, Simulated, WorldConfig, page, run};
 use std::path::Path;
 use std::process::Command;
 

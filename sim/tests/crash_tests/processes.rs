@@ -1,10 +1,11 @@
 //! Short writes, clean exits, and the source line that a report names.
 
 use crate::{assert_fails, is_child, run_child};
+use aidb::env::Env;
 use aidb::{DB, MapDef};
 use aidb_sim::fs::blocking::File;
 use aidb_sim::net::{TcpListener, TcpStream};
-use aidb_sim::{FaultConfig, Rate, SimEnv, SimResult, Test, block_on, spawn_blocking};
+use aidb_sim::{FaultConfig, Rate, SimResult, Test, block_on, spawn_blocking};
 use std::io::Write;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -81,7 +82,7 @@ fn fault_free() -> Test {
 
 /// Exits on SIGTERM. A spawned task owns the channel of a writer, which takes two seconds to save its state.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-async fn save_on_exit(env: SimEnv) -> SimResult {
+async fn save_on_exit(env: Env) -> SimResult {
     let mut terminate = aidb_sim::signal::unix::signal(aidb_sim::signal::unix::SignalKind::terminate())?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
     let is_saved = aidb_sim::fs::try_exists("saved").await?;
@@ -150,7 +151,7 @@ fn a_job_that_never_ends_is_killed_with_a_warning() {
 fn a_fault_in_a_blocking_program_names_the_call_that_it_hit() {
     const LEDGER: MapDef<String, u64> = MapDef::new("ledger");
 
-    fn book(env: &SimEnv, (): &()) -> aidb::Result<()> {
+    fn book(env: &Env, (): &()) -> aidb::Result<()> {
         let ledger = DB::builder("/db").open_in(env.clone())?.map(LEDGER)?;
         assert_eq!(ledger.get("debit")?, ledger.get("credit")?);
         for amount in 1..=3 {

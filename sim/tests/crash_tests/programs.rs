@@ -1,8 +1,9 @@
 //! Tests what `aidb_sim::test` reports to users when it finds a crash bug, or code that it cannot simulate.
 #![cfg_attr(target_os = "linux", expect(clippy::disallowed_types, reason = "one test blocks on an OS lock"))]
 
-use aidb::{Engine, Options};
-use aidb_sim::SimEnv;
+use aidb::env::Env;
+use aidb::{DB, Options};
+use aidb_sim::Simulated;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,8 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-fn open(env: &SimEnv) -> aidb::Result<Engine<SimEnv>> {
-    Engine::open_in(env.clone(), "/db", Options::default())
+fn open(env: &Env) -> aidb::Result<DB> {
+    DB::open_in(env.clone(), "/db", Options::default())
 }
 
 /// Runs a test that must fail, and returns its panic message.
@@ -21,7 +22,7 @@ pub(crate) fn said(test: impl FnOnce()) -> String {
 }
 
 /// Saves each note and its index entry in separate writes, so that a crash can leave them inconsistent.
-fn save_notes(env: &SimEnv, saved: &Cell<u8>) -> aidb::Result<()> {
+fn save_notes(env: &Env, saved: &Cell<u8>) -> aidb::Result<()> {
     let db = open(env)?;
     while saved.get() < 20 {
         db.put("note", [saved.get()])?;
@@ -31,7 +32,7 @@ fn save_notes(env: &SimEnv, saved: &Cell<u8>) -> aidb::Result<()> {
     db.close()
 }
 
-fn check_index(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
+fn check_index(env: &Env, _: &Cell<u8>) -> aidb::Result<()> {
     let db = open(env)?;
     assert_eq!(db.get("note")?, db.get("index")?, "the index is behind");
     db.close()
@@ -124,7 +125,6 @@ fn an_os_thread_is_reported() {
 /// Hangs the simulator by having two threads write while holding a `std` mutex.
 #[cfg(target_os = "linux")]
 fn block_on_std_mutex() {
-    use aidb::env::EnvJoin;
     use std::sync::{Arc, Mutex};
 
     aidb_sim::test(0..3).run(

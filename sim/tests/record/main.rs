@@ -1,4 +1,4 @@
-//! Tests `aidb_sim::record`, and with it the code that the simulator replaces: `StdEnv` on a real directory.
+//! Tests `aidb_sim::record`, and with it the code that the simulator replaces: the operating system's `Env`.
 #![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_methods, reason = "unmodified code is the subject")]
 

@@ -1,10 +1,10 @@
-//! The engine and the record log on `StdEnv`, with its mapped writes and preallocation.
+//! The engine and the record log on a real disk, with mapped writes and preallocation.
 //!
 //! Each test also ignores some of the syncs, which shows that it would notice their removal.
 
 use super::*;
 use aidb::aof::{Aof, AofConfig, CursorStart};
-use aidb::env::{Disk, Env, StdEnv};
+use aidb::env::Env;
 use aidb::{DB, Durability, Options};
 use aidb_engine::log::KeyRing;
 use aidb_sim::{AckLog, RecordedTest, record, test_scale};
@@ -98,7 +98,7 @@ fn create_dir_all_makes_an_existing_directory_durable() {
     let test = record(|dir, log| {
         // An earlier process may have crashed before it could sync the parent.
         fs::create_dir(dir.join("db"))?;
-        StdEnv.disk().create_dir_all(&dir.join("db"))?;
+        Env::current().disk().create_dir_all(&dir.join("db"))?;
         log.ack(());
         Ok(())
     });
@@ -113,10 +113,10 @@ fn a_record_log_survives_power_losses() {
     record(|dir, log| append_records(dir, log, false)).states(40).check(check_log(false));
 }
 
-fn open_log(dir: &Path, is_encrypted: bool) -> aidb::Result<Aof<StdEnv>> {
+fn open_log(dir: &Path, is_encrypted: bool) -> aidb::Result<Aof> {
     let config =
         AofConfig { segment_bytes: 8 << 10, encryption: options(is_encrypted).encryption, ..AofConfig::default() };
-    Ok(Aof::open(StdEnv, dir.join("log"), config)?.0)
+    Ok(Aof::open(Env::current(), dir.join("log"), config)?.0)
 }
 
 fn append_records(dir: &Path, acks: AckLog<u32>, is_encrypted: bool) -> Fallible {

@@ -8,10 +8,10 @@ mod tcp;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod time;
 
-use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use aidb::{DB, Engine, Options};
+use aidb::env::{Env, OpenMode, SyncKind};
+use aidb::{DB, Options};
 use aidb_sim::turmoil::net::{TcpListener, TcpStream, UdpSocket};
-use aidb_sim::{FaultConfig, Rate, Sim, SimEnv, SimResult, Test};
+use aidb_sim::{FaultConfig, Rate, Sim, SimResult, Test};
 use std::cell::Cell;
 use std::io;
 use std::ops::Range;
@@ -56,7 +56,7 @@ fn run_child(test: &str, variables: &[(&str, &str)]) -> String {
     text
 }
 
-async fn blocking<T: Send + 'static>(env: &SimEnv, job: impl FnOnce(SimEnv) -> T + Send + 'static) -> T {
+async fn blocking<T: Send + 'static>(env: &Env, job: impl FnOnce(Env) -> T + Send + 'static) -> T {
     let (reply, result) = tokio::sync::oneshot::channel();
     let job_env = env.clone();
     env.spawn_blocking(Box::new(move || drop(reply.send(job(job_env))))).unwrap();
@@ -64,7 +64,7 @@ async fn blocking<T: Send + 'static>(env: &SimEnv, job: impl FnOnce(SimEnv) -> T
 }
 
 /// Executes a request. The counter's value is stored as a file's length.
-fn execute(env: &SimEnv, request: u8) -> io::Result<u8> {
+fn execute(env: &Env, request: u8) -> io::Result<u8> {
     let open = |mode| env.disk().open("/count".as_ref(), mode);
     let file = open(OpenMode::ReadWrite).or_else(|_| open(OpenMode::CreateNew))?;
     if request != READ {
@@ -78,7 +78,7 @@ fn execute(env: &SimEnv, request: u8) -> io::Result<u8> {
     Ok(count)
 }
 
-async fn counter(env: SimEnv) -> SimResult {
+async fn counter(env: Env) -> SimResult {
     blocking(&env, |env| execute(&env, READ)).await?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
     loop {
@@ -139,7 +139,7 @@ fn hosts_have_separate_disks_and_crash_independently() {
 #[test]
 fn a_host_can_crash_at_an_exact_line() {
     /// Submits a job when dropped, like the async store handles do.
-    struct Cleanup(SimEnv, std::sync::Arc<()>);
+    struct Cleanup(Env, std::sync::Arc<()>);
 
     impl Drop for Cleanup {
         fn drop(&mut self) {
@@ -364,7 +364,7 @@ fn unbiased_select_is_seeded_or_reported() {
 }
 
 /// Runs a host whose client only waits.
-fn run_host<F: Future<Output = SimResult> + 'static>(main: impl Fn(SimEnv) -> F + Clone + 'static) {
+fn run_host<F: Future<Output = SimResult> + 'static>(main: impl Fn(Env) -> F + Clone + 'static) {
     fault_free().shrink_runs(0).services(|sim| {
         sim.set_tick(SECOND / 10);
         sim.set_timeout(SECOND);
@@ -379,7 +379,7 @@ fn run_host<F: Future<Output = SimResult> + 'static>(main: impl Fn(SimEnv) -> F 
 #[test]
 fn a_blocking_call_in_a_task_is_explained() {
     let expected = ["api: a tokio task made a blocking call", "open_async_in"];
-    let open = |env| Engine::open_in(env, "/db", Options::default());
+    let open = |env| DB::open_in(env, "/db", Options::default());
     assert_fails(&expected, || run_host(move |env| async move { Ok(open(env)?.close()?) }));
     assert_fails(&expected, || {
         run_host(move |env| async move { Ok(blocking(&env, open).await?.put("key", "value")?) })
@@ -456,20 +456,26 @@ fn misuse_of_the_handle_is_explained() {
 }
 
 #[test]
-fn using_only_real_disk_fails() {
+fn stores_that_name_no_environment_stay_off_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    assert_fails(&["on the real disk and never used the simulated disk"], || {
-        fault_free().run(move |_, (): &()| DB::open(&path, Options::default())?.close(), |_, ()| Ok(()));
-    });
+    let [path, same_path] = [(); 2].map(|()| dir.path().to_owned());
+    aidb_sim::test(0..3).only_at_the_end().run(
+        move |_, (): &()| {
+            DB::open_in_memory(Options::default())?.put("cached", "value")?;
+            DB::open(&path, Options::default())?.put("key", "value").map(drop)
+        },
+        move |_, ()| {
+            assert!(DB::open(&same_path, Options::default())?.contains_key("key")?);
+            Ok(())
+        },
+    );
 
     let path = dir.path().to_owned();
-    assert_fails(&["on the real disk and never used the simulated disk"], || {
-        run_host(move |_| {
-            let builder = DB::builder(path.clone());
-            async { Ok(builder.open_async().await?.close().await?) }
-        });
+    run_host(move |_| {
+        let builder = DB::builder(path.clone());
+        async { Ok(builder.open_async().await?.close().await?) }
     });
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
@@ -482,18 +488,16 @@ fn only_a_quiet_test_lets_the_harness_capture_its_warnings() {
         String::from_utf8_lossy(&output.stderr).contains("warning:")
     };
     assert!(warns("faults_that_cannot_be_injected_cause_warnings"));
-    assert!(!warns("a_test_that_also_uses_a_real_store_passes_with_a_warning"));
+    assert!(!warns("a_test_that_also_uses_real_threads_passes_with_a_warning"));
 }
 
 #[test]
-fn a_test_that_also_uses_a_real_store_passes_with_a_warning() {
+fn a_test_that_also_uses_real_threads_passes_with_a_warning() {
     const IS_CHILD: &str = "AIDB_SIM_CHILD";
     if std::env::var_os(IS_CHILD).is_some() {
-        return with_counter(fault_free(), async |_| {
-            Ok(DB::open(tempfile::tempdir()?.path(), Options::default())?.close()?)
-        });
+        return with_counter(fault_free(), async |_| Ok(tokio::task::spawn_blocking(|| ()).await?));
     }
-    let output = run_child("a_test_that_also_uses_a_real_store_passes_with_a_warning", &[(IS_CHILD, "1")]);
-    assert!(output.contains("on the real disk, which simulated faults do not reach"), "{output}");
+    let output = run_child("a_test_that_also_uses_real_threads_passes_with_a_warning", &[(IS_CHILD, "1")]);
+    assert!(output.contains("tokio::fs), which simulated faults do not reach"), "{output}");
     assert!(output.contains("2 seeds passed with 0 process crashes"), "{output}");
 }

@@ -2,11 +2,11 @@
 
 use crate::{SECOND, assert_fails, quiet_test};
 use aidb::Options;
-use aidb::env::Env;
+use aidb::env::planted;
 use aidb::replicated::{AsyncReplicated, Cluster, Replicated, Txn};
 use aidb_sim::net::TcpListener;
 use aidb_sim::test_scale::{is_whole, scaled};
-use aidb_sim::{FaultConfig, Rate, Sim, SimEnv, SimResult, http};
+use aidb_sim::{FaultConfig, Rate, Sim, SimResult, Simulated, http};
 use axum::{Router, http::StatusCode, routing::post};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,27 +15,27 @@ use tokio::time::{sleep, timeout};
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
 /// Returns the next invoice number, or `None` if the lock was lost.
-async fn next_number(env: SimEnv, db: AsyncReplicated<SimEnv>) -> aidb::Result<Option<u8>> {
+async fn next_number(db: AsyncReplicated) -> aidb::Result<Option<u8>> {
     let lock = db.lock("invoices", 2 * SECOND).await?;
     let number = db.snapshot().await?.get("last")?.map_or(1, |last| last[0] + 1);
     let write = Txn::new().put("last", [number]);
 
     // Bug: the lock can expire before an unconditional write arrives.
-    let write = if env.planted("unfenced_write") { write } else { write.when(lock.held()) };
+    let write = if planted("unfenced_write") { write } else { write.when(lock.held()) };
     Ok(db.transact(write).await?.succeeded.then_some(number))
 }
 
-fn router(env: SimEnv, db: AsyncReplicated<SimEnv>) -> Router {
+fn router(db: AsyncReplicated) -> Router {
     let issue = move || async move {
-        let number = next_number(env, db).await.ok().flatten();
+        let number = next_number(db).await.ok().flatten();
         number.map(|number| number.to_string()).ok_or(StatusCode::SERVICE_UNAVAILABLE)
     };
     Router::new().route("/invoices", post(issue))
 }
 
-async fn serve(env: SimEnv, cluster: Cluster) -> SimResult {
-    let node = Replicated::open_async_in(env.clone(), "/data", cluster, Options::default()).await?;
-    let server = axum::serve(TcpListener::bind("0.0.0.0:80").await?, router(env, node.to_async()));
+async fn serve(cluster: Cluster) -> SimResult {
+    let node = Replicated::open_async("/data", cluster, Options::default()).await?;
+    let server = axum::serve(TcpListener::bind("0.0.0.0:80").await?, router(node.to_async()));
     tokio::select! {
         biased;
         stopped = aidb_sim::signal::ctrl_c() => stopped?,
@@ -50,7 +50,7 @@ async fn request(host: &str) -> Option<u8> {
 
 fn add_hosts(sim: Sim) {
     for host in HOSTS {
-        sim.host(host, move |env| serve(env, sim.cluster(HOSTS)));
+        sim.host(host, move |_| serve(sim.cluster(HOSTS)));
     }
 }
 
@@ -139,7 +139,7 @@ fn a_task_waits_for_a_thread_that_holds_a_lock() {
     crate::fault_free().hermetic().services(|sim| {
         sim.host("a", move |env| async move {
             let _node = Replicated::open_async_in(env.clone(), "/data", sim.cluster(["a"]), Options::default()).await?;
-            let mutex = std::sync::Arc::new(aidb::env::Mutex::<SimEnv, _>::new(0));
+            let mutex = std::sync::Arc::new(aidb::env::Mutex::new(0));
             let (locked, is_locked) = tokio::sync::oneshot::channel();
             let shared = mutex.clone();
             env.clone().spawn_local("holder", move || {

@@ -1,11 +1,12 @@
 //! When hosts are restarted: full disks, health checks and `SIGTERM`.
 
 use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, quiet_test};
+use aidb::env::Env;
 use aidb::{DB, MapDef};
 use aidb_sim::net::TcpListener;
 use aidb_sim::signal::unix::{SignalKind, signal};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Rate, SimEnv, SimResult};
+use aidb_sim::{FaultConfig, Rate, SimResult, Simulated};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,7 @@ const NOTES: MapDef<u8, Vec<u8>> = MapDef::new("notes");
 const REJECTED: u8 = 0;
 
 /// Stores a note of `1 << request` bytes, and replies with its process number. It never exits after an error.
-async fn notes(env: SimEnv) -> SimResult {
+async fn notes(env: Env) -> SimResult {
     let db = DB::builder("/data").open_async_in(env.clone()).await?;
     let notes = db.map(NOTES).await?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
@@ -86,7 +87,7 @@ fn a_stuck_host_needs_a_health_check_that_notices() {
 }
 
 /// Runs the counter, and adds to it when it is asked to stop.
-async fn graceful(env: SimEnv) -> SimResult {
+async fn graceful(env: Env) -> SimResult {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         biased;

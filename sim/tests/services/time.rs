@@ -4,7 +4,7 @@ use crate::{
     ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, quiet_test, run_child, with_counter,
 };
 use aidb::env::Env;
-use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
+use aidb_sim::{FaultConfig, Rate, Sim};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -68,7 +68,7 @@ fn a_direct_turmoil_dependency_sees_all_time() {
 }
 
 /// Sleeps for random times below `2^bits` ms. Many of them end together with a step, or follow a yield.
-async fn check_timers(sim: Sim, env: SimEnv, bits: u64) {
+async fn check_timers(sim: Sim, env: Env, bits: u64) {
     let origin = (Instant::now(), env.now(), aidb_sim::turmoil::elapsed());
     for _ in 0..60 {
         let duration = Duration::from_millis(sim.random(0..1 << sim.random(1..bits)));
@@ -176,7 +176,7 @@ fn wakeups_from_outside_end_idle_time() {
                 takes(length, 2, runtime.spawn(async move { blocking(&job_env, move |env| env.sleep(length)).await }))
                     .await;
                 let timer = sleep(2 * length);
-                let start_timer_late = move |env: SimEnv| {
+                let start_timer_late = move |env: Env| {
                     env.sleep(length);
                     aidb_sim::block_on(timer);
                 };

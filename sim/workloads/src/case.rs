@@ -97,7 +97,7 @@ impl Case {
     /// Runs the case.
     ///
     /// # Panics
-    /// This program lacks the server that the case needs (see [`Profile::can_run`]), or this system lacks clusters.
+    /// This system lacks clusters, and the case needs one.
     pub fn run(&self) -> Run {
         self.workload.run(&self.world).0
     }

@@ -16,5 +16,5 @@ pub mod case;
 pub mod check;
 pub mod cli;
 pub mod profile;
-mod program;
+pub mod program;
 pub mod shrink;

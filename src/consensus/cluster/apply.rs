@@ -13,9 +13,8 @@ use ::bytes::Bytes;
 use aidb_engine::base::key::SeqNum;
 use aidb_engine::base::memory_pool::Reservation;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,7 +59,7 @@ impl FlushedIndex {
     }
 }
 
-impl<E: Env> ReplicaStore<E> {
+impl ReplicaStore {
     /// Charges large entries from the leader to `reservation`. `on_charge` runs on the Raft worker and must not block.
     pub fn charge_entries_to(&self, reservation: Reservation, on_charge: Arc<dyn Fn() + Send + Sync>) {
         self.flushed.lock().incoming = Some(IncomingMemory::new(reservation, on_charge));
@@ -76,17 +75,17 @@ impl<E: Env> ReplicaStore<E> {
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         let mut batch = WriteBatch::with_capacity(bytes + BATCH_SLACK_BYTES);
         for entry in entries {
-            self.engine.env().observe(&entry.data);
+            hooks::observe(&entry.data);
             self.add(&mut batch, entry)?;
         }
 
         let Some(last) = entries.last().map(|entry| entry.mark) else { return Ok(()) };
-        planted!(self.engine.env(), "raft_applied_apart" => {
+        planted!("raft_applied_apart" => {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         });
         let stored_members =
             || Ok::<_, Error>(self.members(self.generation())?.unwrap_or_else(|| Members::initial(self.nodes)));
-        planted!(self.engine.env(), "raft_members_apart_from_applied" => if members.changed_at() == last.index {
+        planted!("raft_members_apart_from_applied" => if members.changed_at() == last.index {
             batch.put(format::applied_key(self.generation()), Applied { last, members: stored_members()? }.encode());
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         });
@@ -125,7 +124,7 @@ impl<E: Env> ReplicaStore<E> {
     }
 }
 
-impl<E: Env> StateMachine for ReplicaStore<E> {
+impl StateMachine for ReplicaStore {
     fn switch_to(&self, generation: Generation) -> Result<()> {
         self.begin_generation(generation)?;
         // After an open or a restored snapshot, all data is in tables.
@@ -205,7 +204,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         let cut = |entry: &Entry| format::decode_cut(&entry.data);
         while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {
             let end = at + 1;
-            planted!(self.engine.env(), "cluster_moment_in_batch" => let end = entries.len());
+            planted!("cluster_moment_in_batch" => let end = entries.len());
             let (before, after) = entries.split_at(end);
             self.apply_batch(before, members)?;
             self.cuts.reached(self.group, id, self.is_leading(), || self.applied_data());

@@ -22,43 +22,42 @@ use crate::raft::{self, EntryId, Generation, GroupId, NodeConfig};
 use aidb_engine::base::key::ValueKind;
 use aidb_engine::base::release::Need;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::log::KeyRing;
-use aidb_engine::lsm::{Durability, Engine, Options, Value, WriteBatch};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Durability, Options, Value, WriteBatch};
 use aidb_engine::store::{Peers, Position, Readers, Store, Walk};
+use aidb_env::Env;
+use aidb_env::planted;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Loads seed data into a node directory before the cluster first starts.
-pub struct Bootstrap<E: Env> {
-    env: E,
+pub struct Bootstrap {
+    env: Env,
     dir: PathBuf,
-    engine: Engine<E>,
+    engine: DB,
     groups: usize,
     keys: Option<KeyRing>,
 }
 
 /// The store of one group.
-struct GroupStore<E: Env> {
-    engine: Engine<E>,
+struct GroupStore {
+    engine: DB,
     generation: Generation,
 }
 
-impl<E: Env> Bootstrap<E> {
+impl Bootstrap {
     /// Creates an engine in the empty directory `dir`.
     ///
     /// # Errors
     /// The directory is in use, or the device fails.
-    pub fn begin(env: E, dir: &Path, options: Options, groups: usize) -> Result<Bootstrap<E>> {
+    pub fn begin(env: Env, dir: &Path, options: Options, groups: usize) -> Result<Bootstrap> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, error_if_exists: true, ..options };
-        let engine = Engine::open_in(env.clone(), dir, options)?;
+        let engine = DB::open_in(env.clone(), dir, options)?;
         Ok(Bootstrap { env, dir: dir.to_path_buf(), engine, groups, keys })
     }
 
     /// Returns the store of a group.
-    #[inline(never)]
     pub fn store(&self, group: usize) -> Arc<dyn Store> {
         Arc::new(GroupStore { engine: self.engine.clone(), generation: Generation::first_of(GroupId::at(group)) })
     }
@@ -72,7 +71,6 @@ impl<E: Env> Bootstrap<E> {
     }
 
     /// Like [`finish`](Self::finish), but starts the log at `first_index` if given, which must be partly random.
-    #[inline(never)]
     pub(crate) fn finish_at(self, member: NodeConfig, first_index: Option<u64>) -> Result<()> {
         self.commit(member, first_index)?;
         self.engine.close()
@@ -87,7 +85,7 @@ impl<E: Env> Bootstrap<E> {
             batch.put(format::applied_key(generation), format::encode_applied(first, member.nodes));
         }
         self.engine.write_opt(batch, buffered())?;
-        planted!(self.env, "cluster_load_not_flushed" => return self.create_log(member, first));
+        planted!("cluster_load_not_flushed" => return self.create_log(member, first));
         self.engine.flush()?;
         self.create_log(member, first)
     }
@@ -100,7 +98,7 @@ impl<E: Env> Bootstrap<E> {
     }
 }
 
-impl<E: Env> Store for GroupStore<E> {
+impl Store for GroupStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.engine.get(format::engine_key(self.generation, key))
     }
@@ -156,28 +154,23 @@ impl<E: Env> Store for GroupStore<E> {
     fn persistent(&self) -> bool {
         true
     }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.engine.env().limit(name, usual)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::raft::StoppedLog;
-    use aidb_engine::env::NodeId;
     use aidb_engine::log::test_env::TestEnv;
+    use aidb_env::NodeId;
+    use aidb_env::testing::plant;
 
     /// Returns whether all data survives a power loss immediately after the bootstrap.
     fn survives_power_loss(bug: Option<&'static str>) -> bool {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let dir = Path::new("db");
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        plant(bug.unwrap_or_default());
 
-        let bootstrap = Bootstrap::begin(env.clone(), dir, Options::default(), 2).unwrap();
+        let bootstrap = Bootstrap::begin(env.env(), dir, Options::default(), 2).unwrap();
         for group in 0..2 {
             let mut writes = WriteBatch::new();
             writes.put("key", format!("of {group}"));
@@ -190,7 +183,7 @@ mod tests {
         let recovered = env.fork_durable();
         assert!(is_cluster(&recovered));
         let options = Options { wal: false, durability: Durability::Buffered, ..Options::default() };
-        let engine = Engine::open_in(recovered, dir, options).unwrap();
+        let engine = DB::open_in(recovered.env(), dir, options).unwrap();
         (0..2).all(|group| {
             let store = GroupStore { engine: engine.clone(), generation: Generation::first_of(GroupId::at(group)) };
             store.get(b"key").unwrap().is_some_and(|value| *value == *format!("of {group}").as_bytes())

@@ -28,9 +28,9 @@
 use super::Node;
 use crate::raft::{Confirmation, OnConfirmed};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, Mono, Mutex};
-use aidb_engine::planted;
 use aidb_engine::store::Store;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -50,11 +50,11 @@ const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 pub type CutId = [u8; 16];
 
 /// The cuts that a node takes part in, shared by all of its groups.
-pub(super) struct Cuts<E: Env> {
-    env: E,
+pub(super) struct Cuts {
+    env: Env,
     /// Whether any replies are held. Readable without the lock.
     any_held: AtomicBool,
-    state: Mutex<E, State>,
+    state: Mutex<State>,
 }
 
 /// A cut's snapshots, keyed by group.
@@ -69,10 +69,10 @@ struct State {
     wanted: SortedMap<CutId, (Mono, Snapshots)>,
 }
 
-impl<E: Env> Cuts<E> {
-    pub(super) fn new(env: E) -> Cuts<E> {
+impl Cuts {
+    pub(super) fn new(env: Env) -> Cuts {
         let state = State { held: SortedMap::new(), released: None, wanted: SortedMap::new() };
-        Cuts { env, any_held: AtomicBool::new(false), state: Mutex::<E, _>::new(state) }
+        Cuts { env, any_held: AtomicBool::new(false), state: Mutex::new(state) }
     }
 
     fn hold(&self, group: usize, id: CutId) {
@@ -130,8 +130,8 @@ impl PendingMarkers {
     }
 }
 
-impl<E: Env> Node<E> {
-    fn cuts(&self) -> &Cuts<E> {
+impl Node {
+    fn cuts(&self) -> &Cuts {
         &self.store(0).cuts
     }
 
@@ -163,7 +163,7 @@ impl<E: Env> Node<E> {
     pub fn mark_cut(&self, id: CutId, done: impl FnOnce(Vec<usize>) + Send + 'static) {
         let led: Vec<_> = (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect();
         let pending = PendingMarkers { remaining: led.len() + 1, marked: Vec::new(), done: Some(Box::new(done)) };
-        let pending = Arc::new(Mutex::<E, _>::new(pending));
+        let pending = Arc::new(Mutex::new(pending));
         for (group, lead) in led {
             // Hold replies first, so that any write after the marker finds them held.
             self.cuts().hold(group, id);
@@ -190,7 +190,7 @@ impl<E: Env> Node<E> {
     /// Returns the deadline until which a group's replies are held, or `None` if they may be sent.
     pub fn holds_replies(&self, group: usize) -> Option<Mono> {
         let cuts = self.cuts();
-        planted!(cuts.env, "cluster_moment_not_held" => return None);
+        planted!("cluster_moment_not_held" => return None);
         if !cuts.any_held.load(Ordering::Acquire) {
             return None;
         }

@@ -10,10 +10,9 @@ use super::format::{self, Write};
 use super::replica::ReplicaStore;
 use aidb_engine::base::Result;
 use aidb_engine::base::release::Need;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::gate::unless_full;
-use aidb_engine::planted;
 use aidb_engine::store::key_layout::feature_keys;
+use aidb_env::planted;
 
 /// The feature key of a replicated map with typed maps. It needs no marker, because older releases reject the key itself.
 pub(crate) const TYPED_MAPS_KEY: &[u8] = b"\x00featuretyped-maps";
@@ -28,10 +27,10 @@ pub(crate) struct FeatureKeys {
     pub(crate) need: Need<'static>,
 }
 
-impl<E: Env> ReplicaStore<E> {
+impl ReplicaStore {
     /// Adds format markers for the features whose keys appear in an entry or snapshot chunk.
     pub(super) fn mark_for(&self, data: &[u8]) -> Result<()> {
-        planted!(self.engine.env(), "gate_follower_unmarked" => return Ok(()));
+        planted!("gate_follower_unmarked" => return Ok(()));
         for write in format::writes(data).flatten() {
             if let Write::Put(key, _) = write
                 && let Some(need) = self.required_feature(key)?

@@ -5,20 +5,19 @@ use super::merged_walk::MergedWalk;
 use super::replica::Pending;
 use crate::raft::Generation;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::{Snapshot, Value};
 use aidb_engine::store::fixed::FixedStore;
 use aidb_engine::store::{EngineSlice, Store, Walk};
 use std::sync::Arc;
 
 /// A read-only engine snapshot, overlaid with the writes that were pending when it was taken.
-pub(super) struct Frozen<E: Env> {
-    pub(super) data: Snapshot<E>,
+pub(super) struct Frozen {
+    pub(super) data: Snapshot,
     pub(super) generation: Generation,
     pub(super) pending: Pending,
 }
 
-impl<E: Env> FixedStore for Frozen<E> {
+impl FixedStore for Frozen {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         match self.pending.get(key) {
             Some(value) => Ok(value.map(Value::from)),

@@ -11,9 +11,8 @@ use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
 use aidb_engine::base::Result;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Env;
-use aidb_engine::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Durability, Snapshot, WriteBatch, WriteOptions};
+use aidb_env::planted;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -35,7 +34,7 @@ pub(super) struct GenerationTable {
 
 impl GenerationTable {
     /// Finds the highest generation in `engine`, for a node with `groups` groups.
-    pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> GenerationTable {
+    pub(super) fn of(engine: &DB, groups: usize) -> GenerationTable {
         let last = engine.last_stored_key().and_then(|last| format::generation_of(&last));
         let first = Generation::first_of(GroupId::at(groups - 1));
         GenerationTable { highest: last.map_or(first, |last| last.max(first)), live: SortedMap::new() }
@@ -53,19 +52,18 @@ impl GenerationTable {
 }
 
 /// Reads a generation snapshot in chunks, for sending to another node.
-struct GenerationReader<E: Env> {
-    data: Snapshot<E>,
+struct GenerationReader {
+    data: Snapshot,
     generation: Generation,
     chunk_bytes: usize,
-    env: E,
 }
 
-impl<E: Env> SnapshotReader for GenerationReader<E> {
+impl SnapshotReader for GenerationReader {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
         let mut chunk = format::begin_entry();
         let mut entries =
             self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
-        planted!(self.env, "raft_part_begins_late" => if !from.is_empty() { entries.next(); });
+        planted!("raft_part_begins_late" => if !from.is_empty() { entries.next(); });
         let empty_bytes = chunk.len();
         for entry in &mut entries {
             let entry = match entry {
@@ -75,7 +73,7 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
                 Err(error) => return Err(error),
             };
             format::put_write(&mut chunk, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
-            if knobs::CHUNK_BYTES.record(&self.env, chunk.len() >= self.chunk_bytes) {
+            if knobs::CHUNK_BYTES.record(chunk.len() >= self.chunk_bytes) {
                 break;
             }
         }
@@ -94,7 +92,7 @@ pub(super) fn buffered() -> WriteOptions {
     WriteOptions { durability: Some(Durability::Buffered) }
 }
 
-fn drop_keys<E: Env>(engine: &Engine<E>, range: Range<Vec<u8>>) -> Result<()> {
+fn drop_keys(engine: &DB, range: Range<Vec<u8>>) -> Result<()> {
     // A read error counts as a non-empty range, so that unreadable keys are dropped too.
     if engine.range(range.clone()).next().is_some() {
         let mut batch = WriteBatch::new();
@@ -104,7 +102,7 @@ fn drop_keys<E: Env>(engine: &Engine<E>, range: Range<Vec<u8>>) -> Result<()> {
     Ok(())
 }
 
-impl<E: Env> ReplicaStore<E> {
+impl ReplicaStore {
     /// Returns the current generation; see [`mod@format`](super::format) for its keys.
     pub fn generation(&self) -> Generation {
         Generation(self.generation.load(Ordering::Acquire))
@@ -115,7 +113,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut numbers = self.numbers.lock();
         let next = Generation(numbers.highest.0 + 1);
         numbers.highest = next;
-        planted!(self.engine.env(), "cluster_generation_reused" => numbers.highest = Generation(next.0 - 1));
+        planted!("cluster_generation_reused" => numbers.highest = Generation(next.0 - 1));
         numbers.live.insert(next, false);
         next
     }
@@ -142,7 +140,7 @@ impl<E: Env> ReplicaStore<E> {
         drop(numbers);
         let previous = self.generation();
         self.generation.store(generation.0, Ordering::Release);
-        planted!(self.engine.env(), "raft_old_life_applied" => self.generation.store(previous.0, Ordering::Release));
+        planted!("raft_old_life_applied" => self.generation.store(previous.0, Ordering::Release));
         if previous == generation {
             return Ok(());
         }
@@ -162,10 +160,9 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Takes a snapshot of the current data.
-    pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
-        let env = self.engine.env();
-        let chunk_bytes = knobs::CHUNK_BYTES.get(env);
-        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), chunk_bytes, env: env.clone() }
+    pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<> {
+        let chunk_bytes = knobs::CHUNK_BYTES.get();
+        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), chunk_bytes }
     }
 
     /// Adds a snapshot chunk to `generation` and returns where the next one starts. All chunks are durable after the
@@ -184,7 +181,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.chunk_count += 1;
-        if next.is_some() && !knobs::CHUNKS_PER_INGEST.is_reached(self.engine.env(), received.chunk_count) {
+        if next.is_some() && !knobs::CHUNKS_PER_INGEST.is_reached(received.chunk_count) {
             self.received.lock().insert(generation, received);
         } else {
             self.mark_filled(generation);
@@ -226,29 +223,30 @@ mod tests {
     use crate::raft::{Entry, Members, StateMachine};
     use aidb_engine::log::test_env::TestEnv;
     use aidb_engine::lsm::Options;
+    use aidb_env::testing::plant;
     use std::collections::BTreeMap;
     use std::path::Path;
     use std::sync::Arc;
 
     type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    fn open(env: &TestEnv) -> Arc<ReplicaStore<TestEnv>> {
+    fn open(env: &TestEnv) -> Arc<ReplicaStore> {
         let wal = false;
         let durability = Durability::Buffered;
         let options = Options { wal, durability, memtable_bytes: 4 << 10, ..Options::default() };
-        let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
+        let engine = DB::open_in(env.env(), Path::new("db"), options).unwrap();
         ReplicaStore::all(&engine, 1, 0, 3, crate::cluster::reject_feature_keys).remove(0)
     }
 
     /// Returns all data of `generation`, except its applied index.
-    fn keys(store: &ReplicaStore<TestEnv>, generation: Generation) -> Keys {
+    fn keys(store: &ReplicaStore, generation: Generation) -> Keys {
         let all = store.engine.range(format::engine_key(generation, b"")..format::engine_end(generation));
         let all = all.map(|entry| entry.map(|entry| (entry.key[GENERATION_BYTES..].to_vec(), entry.value.to_vec())));
         all.collect::<Result<Keys>>().unwrap().into_iter().filter(|(key, _)| key[0] != 0).collect()
     }
 
     /// Applies an entry that sets one unique key and one key shared by ten entries.
-    fn apply(store: &ReplicaStore<TestEnv>, index: u64) {
+    fn apply(store: &ReplicaStore, index: u64) {
         let mut data = format::begin_entry();
         for key in [format!("{index:04}"), format!("{:04}", index / 10)] {
             format::put_write(&mut data, Write::Put(key.as_bytes(), &[index as u8; 100]));
@@ -264,10 +262,8 @@ mod tests {
     /// Simulates crashes at many points, and returns whether the recovered data always matches the recovered applied
     /// index.
     fn crashes_leave_a_prefix(bug: Option<&'static str>) -> bool {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
 
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
@@ -297,10 +293,8 @@ mod tests {
 
     /// Changes the membership in every entry, and returns whether it always matches the applied index after a crash.
     fn crashes_keep_members(bug: Option<&'static str>) -> bool {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
 
         let store = open(&env);
         store.switch_to(Generation::FIRST).unwrap();
@@ -323,11 +317,9 @@ mod tests {
     /// Restores a snapshot into a store that holds stale data and a partial snapshot, applies more entries, and returns
     /// whether the result matches the source.
     fn restored_store_matches(bug: Option<&'static str>) -> bool {
-        let from = open(&TestEnv::below());
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let from = open(&TestEnv::default());
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
 
         let to = open(&env);
         from.switch_to(Generation::FIRST).unwrap();

@@ -5,7 +5,6 @@
 
 use crate::cluster::knobs;
 use aidb_engine::base::memory_pool::Reservation;
-use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 
 /// An entry exists as a message, in a log frame and in the engine's write batch.
@@ -25,7 +24,7 @@ impl IncomingMemory {
 
     /// Returns whether an entry of this size is charged.
     pub(super) fn covers(bytes: usize) -> bool {
-        knobs::CHARGED_BYTES_MIN.is_reached(&CurrentEnv, bytes)
+        knobs::CHARGED_BYTES_MIN.is_reached(bytes)
     }
 
     pub(super) fn charge(&mut self, index: u64, bytes: usize) {

@@ -1,6 +1,6 @@
-//! The thresholds of the replicated stores that the simulator lowers; see `aidb_engine::env::knob::Knob`.
+//! The thresholds of the replicated stores that the simulator lowers; see `aidb_env::knob::Knob`.
 
-aidb_engine::declare_knobs! {
+aidb_env::declare_knobs! {
     /// Target entry size. A batch that would exceed it goes into a new entry.
     ENTRY_BYTES: usize = "cluster.entry_bytes", 16 << 20, min 1;
     /// Incoming entries of this size are charged to the engine's memory budget. Smaller ones fit into the Raft log's

@@ -7,28 +7,28 @@
 //! **Tripped by** `repair_trusts_lossy_tables`.
 
 use super::stopped::find_node;
+use aidb_engine::base::file_check::exists;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::file_check::exists;
-use aidb_engine::env::{Disk, Env, write_file_atomic};
 use aidb_engine::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb_engine::lsm::set_aside::{DAMAGED_DIR, LOSSY};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, write_file_atomic};
 use std::path::Path;
 
 /// Returns whether the tables in `dir` are marked lossy.
-pub(crate) fn is_lossy<E: Env>(env: &E, dir: &Path) -> Result<bool> {
-    planted!(env, "repair_trusts_lossy_tables" => return Ok(false));
+pub(crate) fn is_lossy(env: &Env, dir: &Path) -> Result<bool> {
+    planted!("repair_trusts_lossy_tables" => return Ok(false));
     exists(env, &dir.join(LOSSY))
 }
 
-pub(crate) fn unmark<E: Env>(env: &E, dir: &Path) -> Result<()> {
+pub(crate) fn unmark(env: &Env, dir: &Path) -> Result<()> {
     let path = dir.join(LOSSY);
     let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(dir));
     removed.map_err(|error| Error::io("remove", &path, error))
 }
 
 /// Returns whether `dir` holds a node's tables, either live or quarantined.
-pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
+pub fn has_tables_of_node(env: &Env, dir: &Path) -> bool {
     let absolute = env.disk().absolute(dir);
     let quarantine_parent = absolute.parent().filter(|parent| parent.ends_with(DAMAGED_DIR)).and_then(Path::parent);
     let node = quarantine_parent.unwrap_or(&absolute);
@@ -39,7 +39,7 @@ pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
 ///
 /// # Errors
 /// Same as [`repair`](aidb_engine::repair).
-pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
+pub fn repair_tables_of_node(env: &Env, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
     if options.dry_run || is_lossy(env, dir)? {
         return repair_in(env, dir, options);
     }
@@ -67,16 +67,15 @@ pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     #[test]
     fn an_unreadable_marker_is_not_a_missing_one() {
         let dir = tempfile::tempdir().unwrap();
         let marker = dir.path().join(LOSSY);
-        assert!(!exists(&StdEnv, &marker).unwrap());
+        assert!(!exists(&Env::current(), &marker).unwrap());
 
         // Not even root can open a link to itself.
         std::os::unix::fs::symlink(&marker, &marker).unwrap();
-        assert!(is_lossy(&StdEnv, dir.path()).is_err());
+        assert!(is_lossy(&Env::current(), dir.path()).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Layer 5: databases replicated over several nodes. A confirmed write survives the loss of any minority of them.
 //!
-//! This layer is generic over the environment and the network, which the server or a simulation provides. It knows
+//! This layer runs on the environment and the network that the server or a simulation provides. It knows
 //! nothing about client sessions.
 //!
 //! | file | content |

@@ -23,9 +23,9 @@ use crate::raft::{
 };
 use aidb_engine::base::panics::report_panic;
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
-use aidb_engine::lsm::{Durability, Engine, Options};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Durability, Options};
+use aidb_env::planted;
+use aidb_env::{Env, JoinHandle, Mutex, Net, NodeId};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,13 +44,13 @@ const REOPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A cluster node, which hosts replicas and serves the databases of the groups that it leads.
-pub struct Node<E: Env> {
-    env: E,
-    engine: Engine<E>,
-    groups: Vec<Group<E>>,
-    raft: raft::Node<E>,
-    failure: Mutex<E, Option<Error>>,
-    threads: Mutex<E, Vec<E::Join>>,
+pub struct Node {
+    env: Env,
+    engine: DB,
+    groups: Vec<Group>,
+    raft: raft::Node,
+    failure: Mutex<Option<Error>>,
+    threads: Mutex<Vec<JoinHandle>>,
 }
 
 /// Rebuilds the state that an application derives from a group's store, whenever leadership changes.
@@ -59,15 +59,15 @@ pub struct Node<E: Env> {
 /// nothing uses that store.
 pub type Reload = Arc<dyn Fn(bool, &dyn Fn()) -> Result<()> + Send + Sync>;
 
-struct Group<E: Env> {
-    store: Arc<ReplicaStore<E>>,
+struct Group {
+    store: Arc<ReplicaStore>,
     /// The term for which the databases were opened, 0 for none.
     served: AtomicU64,
     /// The last term in which corruption prevented the databases from opening.
     unopened: AtomicU64,
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Opens node `member` in `dir`, or creates it with `groups` groups, followed by `later` ones that wait for
     /// [begin](Self::begin).
     ///
@@ -78,19 +78,18 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// Fails if the directory is in use, is corrupt or belongs to another node or cluster, or on an I/O error.
-    #[inline(never)]
     pub fn open(
-        env: E,
+        env: Env,
         dir: &Path,
         options: Options,
         (groups, later): (usize, usize),
         member: NodeConfig,
         net: Arc<dyn Net>,
         need_of_key: NeedOfKey,
-    ) -> Result<Node<E>> {
+    ) -> Result<Node> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
-        let engine = Engine::open_in(env, dir, options)?;
+        let engine = DB::open_in(env, dir, options)?;
         let env = engine.env().clone();
         let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes, need_of_key);
         let log_dir = dir.join(LOG_DIR);
@@ -112,8 +111,8 @@ impl<E: Env> Node<E> {
                 .map(|store| Group { store, served: AtomicU64::new(0), unopened: AtomicU64::new(0) })
                 .collect(),
             raft,
-            failure: Mutex::<E, _>::new(None),
-            threads: Mutex::<E, _>::new(Vec::new()),
+            failure: Mutex::new(None),
+            threads: Mutex::new(Vec::new()),
         })
     }
 
@@ -128,12 +127,12 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the store that backs a group's databases. It is empty until this node leads the group.
-    pub fn store(&self, group: usize) -> &Arc<ReplicaStore<E>> {
+    pub fn store(&self, group: usize) -> &Arc<ReplicaStore> {
         &self.groups[group].store
     }
 
     /// Returns the underlying Raft node.
-    pub fn raft(&self) -> &raft::Node<E> {
+    pub fn raft(&self) -> &raft::Node {
         &self.raft
     }
 
@@ -144,7 +143,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the engine shared by all groups, for reading statistics.
-    pub fn engine(&self) -> &Engine<E> {
+    pub fn engine(&self) -> &DB {
         &self.engine
     }
 
@@ -306,7 +305,6 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    #[inline(never)]
     pub fn start(self: &Arc<Self>, reloads: Vec<Reload>, changed: Arc<dyn Fn() + Send + Sync>) -> std::io::Result<()> {
         assert!(reloads.len() <= self.groups.len(), "more database sets than groups");
         for worker in 0..self.raft.workers() {
@@ -370,7 +368,7 @@ impl<E: Env> Node<E> {
             // Retry, because the corruption that prevented opening may clear while this node is still the leader.
             let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == NEEDS_REOPEN);
             let retry = has_unopened.then_some(REOPEN_RETRY_DELAY);
-            planted!(self.env, "cluster_leader_opens_once" => let retry = None);
+            planted!("cluster_leader_opens_once" => let retry = None);
             self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&read_state()));
 
             let current = read_state();
@@ -434,7 +432,7 @@ impl<E: Env> Node<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for Node<E> {
+impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.raft.fmt(f)
     }

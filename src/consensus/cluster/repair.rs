@@ -14,9 +14,8 @@ use crate::raft::{Generation, GroupId, RepairOrder};
 use aidb_engine::base::Result;
 use aidb_engine::base::key::SeqNum;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeSet;
 
 /// The corrupt tables in a node's engine and the generations that they affect.
@@ -46,13 +45,13 @@ impl DamageSurvey {
     }
 
     /// Counts the groups whose current data is in corrupt tables.
-    pub(crate) fn damaged_groups<E: Env>(&self, node: &Node<E>) -> usize {
+    pub(crate) fn damaged_groups(&self, node: &Node) -> usize {
         (0..node.groups()).filter(|group| self.generations.contains(&node.store(*group).generation())).count()
     }
 
     /// Refreshes the survey from the engine's corruption flags. Leave a delay between calls, because each one rechecks
     /// the previous findings. Blocks on disk I/O.
-    pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
+    pub(crate) fn update(&mut self, node: &Node) {
         let previous = std::mem::take(self);
         if previous.generations != previous.confirmed {
             node.engine().check_damage_again();
@@ -72,18 +71,18 @@ impl DamageSurvey {
                 .filter(|(candidate, is_filled)| **is_filled && overlaps(**candidate))
                 .map(|(candidate, _)| *candidate)
                 .collect();
-            planted!(node.engine().env(), "repair_drops_table_early" => let affected = Vec::new());
+            planted!("repair_drops_table_early" => let affected = Vec::new());
             self.replaced.extend(affected.is_empty().then_some(table.number));
             self.generations.extend(affected);
             self.tables.insert(table.number, highest);
         }
 
         self.confirmed = &self.generations & &previous.generations;
-        planted!(node.engine().env(), "repair_copies_at_once" => self.confirmed = self.generations.clone());
+        planted!("repair_copies_at_once" => self.confirmed = self.generations.clone());
     }
 
     /// Tells each replica whether it is corrupt and what to do next.
-    pub(crate) fn set_repair_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
+    pub(crate) fn set_repair_order(&self, node: &Node, order: RepairOrder) {
         for group in 0..node.groups() {
             let id = GroupId::at(group);
             let damaged = self.generations.get(&node.store(group).generation()).copied();
@@ -98,7 +97,7 @@ impl DamageSurvey {
     }
 
     /// Estimates the bytes needed to resync the corrupt groups.
-    pub(crate) fn copy_bytes<E: Env>(&self, node: &Node<E>) -> u64 {
+    pub(crate) fn copy_bytes(&self, node: &Node) -> u64 {
         let engine = node.engine();
         let bytes = |generation: &Generation| {
             engine.stored_bytes(&format::engine_key(*generation, b""), &format::engine_end(*generation))
@@ -107,7 +106,7 @@ impl DamageSurvey {
     }
 
     /// Drops the replaced tables, unless a snapshot is still reading them. Blocks on disk I/O.
-    pub(crate) fn drop_replaced<E: Env>(&mut self, node: &Node<E>) -> Result<()> {
+    pub(crate) fn drop_replaced(&mut self, node: &Node) -> Result<()> {
         if self.deleted.is_none() && !self.replaced.is_empty() {
             // Delete dead generations again, because their tombstones may be in the tables being dropped.
             let mut batch = WriteBatch::new();
@@ -127,7 +126,7 @@ impl DamageSurvey {
     }
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Returns the highest generation ever used.
     pub(crate) fn highest_generation(&self) -> Generation {
         self.store(0).numbers.lock().highest

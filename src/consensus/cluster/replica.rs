@@ -37,10 +37,10 @@ use aidb_engine::base::key::ValueKind;
 use aidb_engine::base::limits::KEY_BYTES_MAX;
 use aidb_engine::base::release::Need;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, Mutex, RwLock};
-use aidb_engine::lsm::{Engine, Value, WriteBatch};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Value, WriteBatch};
 use aidb_engine::store::{MemoryStore, Peers, Position, Readers, Store, Walk};
+use aidb_env::planted;
+use aidb_env::{Mutex, RwLock, hooks};
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,13 +51,13 @@ const PENDING_BYTES_MAX: usize = 512 << 20;
 const BATCH_BYTES_MAX: usize = 120 << 20;
 
 /// A group's replicated store, which layers the leader's uncommitted writes over the engine.
-pub struct ReplicaStore<E: Env> {
-    pub(super) engine: Engine<E>,
+pub struct ReplicaStore {
+    pub(super) engine: DB,
     pub(super) nodes: u64,
     pub(super) generation: AtomicU32,
-    pub(super) numbers: Arc<Mutex<E, GenerationTable>>,
-    pub(super) received: Mutex<E, BTreeMap<Generation, ReceivedChunks>>,
-    pub(super) flushed: Mutex<E, FlushedIndex>,
+    pub(super) numbers: Arc<Mutex<GenerationTable>>,
+    pub(super) received: Mutex<BTreeMap<Generation, ReceivedChunks>>,
+    pub(super) flushed: Mutex<FlushedIndex>,
     /// The group index.
     pub(super) group: usize,
     /// Number of groups that share the engine.
@@ -66,7 +66,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) log_bytes: AtomicUsize,
     /// Whether the group holds cluster metadata. Its entries are rare and urgent, so they bypass write stalls.
     pub(super) is_deferred: bool,
-    pub(super) cuts: Arc<Cuts<E>>,
+    pub(super) cuts: Arc<Cuts>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
     pub(super) need_of_key: NeedOfKey,
@@ -74,7 +74,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) next_index: AtomicU64,
     /// Whether batches may embed their log positions. If so, `next_index` changes only while `pending` is locked.
     embeds_positions: AtomicBool,
-    pending: RwLock<E, Pending>,
+    pending: RwLock<Pending>,
 }
 
 /// Callback that receives the new applied index and the entries just applied (none after a snapshot). It runs on the
@@ -264,17 +264,17 @@ fn between<'n>(
     new.range::<[u8], _>((Included(from), to.map_or(Unbounded, |to| Excluded(to.max(from)))))
 }
 
-impl<E: Env> ReplicaStore<E> {
+impl ReplicaStore {
     /// Creates the stores for `groups` groups on `engine`, in a cluster of `nodes` nodes. The last `later` groups are
     /// deferred, and may have started after others received snapshots.
     pub(super) fn all(
-        engine: &Engine<E>,
+        engine: &DB,
         groups: usize,
         later: usize,
         nodes: u64,
         need_of_key: NeedOfKey,
-    ) -> Vec<Arc<ReplicaStore<E>>> {
-        let numbers = Arc::new(Mutex::<E, _>::new(GenerationTable::of(engine, groups)));
+    ) -> Vec<Arc<ReplicaStore>> {
+        let numbers = Arc::new(Mutex::new(GenerationTable::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
         let store = |index| ReplicaStore {
             engine: engine.clone(),
@@ -282,8 +282,8 @@ impl<E: Env> ReplicaStore<E> {
             // A deferred group's default generation (key prefix) may already be in use by another group.
             generation: if index < groups - later { Generation::first_of(GroupId::at(index)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
-            received: Mutex::<E, _>::default(),
-            flushed: Mutex::<E, _>::default(),
+            received: Mutex::default(),
+            flushed: Mutex::default(),
             group: index,
             groups,
             log_bytes: AtomicUsize::new(0),
@@ -294,10 +294,10 @@ impl<E: Env> ReplicaStore<E> {
             need_of_key,
             next_index: AtomicU64::new(0),
             embeds_positions: AtomicBool::new(false),
-            pending: RwLock::<E, _>::new(Pending::default()),
+            pending: RwLock::new(Pending::default()),
         };
         let stores: Vec<_> = (0..groups).map(|index| Arc::new(store(index))).collect();
-        engine.env().observe(&stores);
+        hooks::observe(&stores);
         stores
     }
 
@@ -322,8 +322,8 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn begin_phase(&self, pending: &mut Pending, phase: Phase) {
-        planted!(self.engine.env(), "raft_unknown_repeated" => return pending.begin_keeping_writes(phase, true));
-        planted!(self.engine.env(), "raft_pending_survives_lead" => return pending.begin_keeping_writes(phase, false));
+        planted!("raft_unknown_repeated" => return pending.begin_keeping_writes(phase, true));
+        planted!("raft_pending_survives_lead" => return pending.begin_keeping_writes(phase, false));
         pending.begin(phase);
     }
 
@@ -405,7 +405,7 @@ impl<E: Env> ReplicaStore<E> {
         positioned: Option<PositionedWrites<'_>>,
     ) -> Result<()> {
         let required_term = Some(lead);
-        planted!(self.engine.env(), "replicated_writes_under_later_lead" => let required_term = None);
+        planted!("replicated_writes_under_later_lead" => let required_term = None);
         self.stage(required_term, writes, positioned).map(drop)
     }
 
@@ -430,7 +430,7 @@ impl<E: Env> ReplicaStore<E> {
     /// Fails unless this node is still the leader in term `lead`. Success implies that all reads since that term began
     /// saw its data.
     pub(crate) fn check_lead(&self, lead: LeaderTerm) -> Result<()> {
-        planted!(self.engine.env(), "replicated_writes_under_later_lead" => if self.is_leading() { return Ok(()) });
+        planted!("replicated_writes_under_later_lead" => if self.is_leading() { return Ok(()) });
         if self.pending.read().phase == Phase::Leading(lead) { Ok(()) } else { Err(not_leader()) }
     }
 
@@ -467,9 +467,7 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         pending.batch += 1;
-        let is_full = |staged: &StagedEntry| {
-            staged.is_cut || knobs::ENTRY_BYTES.is_exceeded(self.engine.env(), staged.data.len() + bytes)
-        };
+        let is_full = |staged: &StagedEntry| staged.is_cut || knobs::ENTRY_BYTES.is_exceeded(staged.data.len() + bytes);
         if pending.staged.back().is_none_or(is_full) {
             pending.staged.push_back(StagedEntry { data: format::begin_entry(), ..StagedEntry::default() });
             pending.bytes += 1;
@@ -539,7 +537,7 @@ impl<E: Env> ReplicaStore<E> {
     }
 }
 
-impl<E: Env> Store for ReplicaStore<E> {
+impl Store for ReplicaStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         let phase = {
             let pending = self.pending.read();
@@ -607,7 +605,7 @@ impl<E: Env> Store for ReplicaStore<E> {
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         let pending = self.pending.read();
         match pending.phase {
-            Phase::Idle => Ok(Arc::new(MemoryStore::<E>::new())),
+            Phase::Idle => Ok(Arc::new(MemoryStore::new())),
             Phase::Lost => Err(not_leader()),
             Phase::Leading(_) => {
                 let new = pending.new.clone();
@@ -628,9 +626,5 @@ impl<E: Env> Store for ReplicaStore<E> {
 
     fn persistent(&self) -> bool {
         true
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.engine.env().planted(name)
     }
 }

@@ -16,12 +16,13 @@ use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};
 use super::spliced::SplicedStore;
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
+use aidb_engine::base::file_check::exists;
 use aidb_engine::base::sort::SharedSort;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::file_check::{exists, is_absent};
-use aidb_engine::env::{Disk, Env};
-use aidb_engine::lsm::{Durability, Engine, Options};
+use aidb_engine::lsm::{DB, Durability, Options};
 use aidb_engine::store::Store;
+use aidb_env::Env;
+use aidb_env::disk::is_absent;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,11 +33,11 @@ const NODE_DIR: &str = "cluster";
 pub type ReplicaData = (Arc<dyn Store>, EntryId);
 
 /// A read-only view of a stopped node's data, including log entries that were not yet applied.
-pub struct Stopped<E: Env> {
-    engine: Engine<E>,
-    log: StoppedLog<E>,
+pub struct Stopped {
+    engine: DB,
+    log: StoppedLog,
     /// The node's replica of each group, if it has one.
-    groups: Vec<Option<StoppedReplica<E>>>,
+    groups: Vec<Option<StoppedReplica>>,
     /// Number of data groups, which are those that own slots.
     pub(super) data_groups: usize,
     /// The cluster ID, if the node has metadata.
@@ -47,9 +48,9 @@ pub struct Stopped<E: Env> {
 }
 
 /// One group's replica.
-struct StoppedReplica<E: Env> {
+struct StoppedReplica {
     /// The applied data, overlaid with the remaining log entries.
-    store: Arc<ReplicaStore<E>>,
+    store: Arc<ReplicaStore>,
     /// Index of the last entry applied to the engine. The log continues up to `last`.
     applied: u64,
     last: EntryId,
@@ -61,7 +62,7 @@ fn data_group_count(groups: usize) -> usize {
 }
 
 /// Locates a node's data, given either the server directory or the data directory itself.
-pub fn find_node<E: Env>(env: &E, dir: &Path) -> Option<PathBuf> {
+pub fn find_node(env: &Env, dir: &Path) -> Option<PathBuf> {
     let is_node = |dir: &PathBuf| {
         // Unreadable files still make a node, so that opening it reports the error.
         let has_log =
@@ -74,15 +75,15 @@ pub fn find_node<E: Env>(env: &E, dir: &Path) -> Option<PathBuf> {
     [dir.to_path_buf(), dir.join(NODE_DIR)].into_iter().find(is_node)
 }
 
-impl<E: Env> Stopped<E> {
+impl Stopped {
     /// Opens the data found by [`find_node`].
     ///
     /// # Errors
     /// Fails if the node is running or its data is corrupt.
-    pub fn open(env: &E, dir: &Path, options: Options) -> Result<Stopped<E>> {
+    pub fn open(env: &Env, dir: &Path, options: Options) -> Result<Stopped> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, create_if_missing: false, ..options };
-        let engine = Engine::open_in(env.clone(), dir, options)?;
+        let engine = DB::open_in(env.clone(), dir, options)?;
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
         let data_groups = data_group_count(log.groups().len());
         let mut groups = Vec::new();
@@ -107,9 +108,9 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Returns a group's most up-to-date replica and its last index, ignoring nodes that never finished catching up.
-    pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
+    pub(crate) fn latest_store(nodes: &[Stopped], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_same_cluster(nodes)?;
-        let complete: Vec<&Stopped<E>> = nodes.iter().filter(|node| !node.lacks_past).collect();
+        let complete: Vec<&Stopped> = nodes.iter().filter(|node| !node.lacks_past).collect();
         Ok(Stopped::latest_replica(&complete, group).map(|(store, last)| (store, last.index)))
     }
 
@@ -117,7 +118,7 @@ impl<E: Env> Stopped<E> {
     ///
     /// # Errors
     /// The nodes belong to different clusters.
-    pub fn latest(nodes: &[Stopped<E>]) -> Result<Vec<Option<ReplicaData>>> {
+    pub fn latest(nodes: &[Stopped]) -> Result<Vec<Option<ReplicaData>>> {
         Stopped::check_same_cluster(nodes)?;
         let all = Vec::from_iter(nodes);
         let data_groups = nodes.first().map_or(0, |node| node.data_groups);
@@ -125,7 +126,7 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.
-    pub(super) fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<ReplicaData> {
+    pub(super) fn latest_replica(nodes: &[&Stopped], group: usize) -> Option<ReplicaData> {
         let mut replicas: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
         replicas.order_by_key(|(_, copy)| (copy.last.term, copy.last.index));
@@ -145,7 +146,7 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Rolls this node's replica forward to the end of the log `latest`. Returns `None` if the two logs leave a gap.
-    fn rolled_forward_to(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
+    fn rolled_forward_to(&self, latest: &StoppedGroup, group: usize) -> Option<Arc<dyn Store>> {
         let StoppedReplica { store, applied, .. } = self.groups[group].as_ref()?;
         let local_log = &self.log.groups()[group];
         let base = latest.base();
@@ -171,8 +172,8 @@ impl<E: Env> Stopped<E> {
         Some(Arc::new(Frozen { data: self.engine.snapshot(), generation: store.generation(), pending }))
     }
 
-    pub(super) fn check_same_cluster(nodes: &[Stopped<E>]) -> Result<()> {
-        let differ = |one: &Stopped<E>, other: &Stopped<E>| {
+    pub(super) fn check_same_cluster(nodes: &[Stopped]) -> Result<()> {
+        let differ = |one: &Stopped, other: &Stopped| {
             one.data_groups != other.data_groups
                 || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)
         };

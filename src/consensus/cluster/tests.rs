@@ -8,9 +8,10 @@ use crate::raft::{Confirmation, Entry, EntryId, Generation, LeaderTerm, NodeConf
 use ::bytes::Bytes;
 use aidb_engine::base::test_scale::scaled;
 use aidb_engine::base::{Error, ErrorKind};
-use aidb_engine::env::{Env, EnvJoin, Net, NodeId, StdEnv, plant};
-use aidb_engine::lsm::{Engine, Options, WriteBatch};
+use aidb_engine::lsm::{DB, Options, WriteBatch};
 use aidb_engine::store::Store;
+use aidb_env::testing::plant;
+use aidb_env::{Env, JoinHandle, Net, NodeId};
 use aidb_redis::command::db::{Context, Databases, Executed, Plan};
 use aidb_redis::command::registry::Registry;
 use aidb_redis::command::{COMMANDS, CommandFn, need_of_key};
@@ -54,14 +55,13 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn reloads(databases: &[Arc<Databases<StdEnv>>]) -> Vec<super::node::Reload> {
-    let reload =
-        |databases: Arc<Databases<StdEnv>>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
+fn reloads(databases: &[Arc<Databases>]) -> Vec<super::node::Reload> {
+    let reload = |databases: Arc<Databases>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
     databases.iter().cloned().map(reload).collect()
 }
 
-fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
-    let engine = Engine::open_in(StdEnv, dir, Options::default()).unwrap();
+fn store(dir: &Path) -> Arc<ReplicaStore> {
+    let engine = DB::open_in(Env::current(), dir, Options::default()).unwrap();
     ReplicaStore::all(&engine, 1, 0, 3, need_of_key).remove(0)
 }
 
@@ -157,7 +157,7 @@ fn a_deposed_leader_cannot_read_or_write() {
         store.write(&mut writes).map(drop)
     };
     assert_eq!(*put("early").unwrap_err().kind(), ErrorKind::NotLeader, "a follower refuses writes");
-    Databases::<StdEnv>::open(store.clone(), 1).unwrap();
+    Databases::open(store.clone(), 1).unwrap();
     store.begin(Some(LeaderTerm(2)));
     put("a").unwrap();
     store.lost(LeaderTerm(2));
@@ -209,7 +209,7 @@ fn full_nodes_accept_only_writes_that_free_space() {
 }
 
 #[derive(Clone, Default)]
-struct InProcessNet(Arc<OnceLock<Vec<Arc<Node<StdEnv>>>>>);
+struct InProcessNet(Arc<OnceLock<Vec<Arc<Node>>>>);
 
 impl Net for InProcessNet {
     fn send(&self, to: NodeId, message: Bytes) {
@@ -220,7 +220,7 @@ impl Net for InProcessNet {
 }
 
 /// A node, and the databases of its second group.
-type TestNode = (Arc<Node<StdEnv>>, Arc<Databases<StdEnv>>);
+type TestNode = (Arc<Node>, Arc<Databases>);
 
 /// Executes a request at the leader, and returns the reply once it is confirmed. Returns `None` if the node lost its
 /// leadership.
@@ -243,7 +243,7 @@ fn execute_on_leader(nodes: &[TestNode], request: &str) -> String {
     loop {
         match nodes.iter().find_map(|node| execute(node, request)) {
             Some(reply) => return reply,
-            None => StdEnv.sleep(Duration::from_millis(5)),
+            None => Env::current().sleep(Duration::from_millis(5)),
         }
     }
 }
@@ -253,8 +253,9 @@ fn member(number: u64) -> NodeConfig {
 }
 
 fn serve(dir: &Path, number: u64, net: &InProcessNet) -> TestNode {
-    let node = Node::open(StdEnv, dir, Options::default(), (3, 0), member(number), Arc::new(net.clone()), need_of_key)
-        .unwrap();
+    let node =
+        Node::open(Env::current(), dir, Options::default(), (3, 0), member(number), Arc::new(net.clone()), need_of_key)
+            .unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
     let node = Arc::new(node);
@@ -288,9 +289,8 @@ fn failover_keeps_all_confirmed_writes() {
 
 /// Seeds node `number` with `keys` keys in the second group.
 fn seed_node(dir: &Path, number: u64, keys: usize) {
-    let bootstrap = Bootstrap::begin(StdEnv, dir, Options::default(), 3).unwrap();
-    let databases: Vec<Databases<StdEnv>> =
-        (0..3).map(|group| Databases::open(bootstrap.store(group), 1).unwrap()).collect();
+    let bootstrap = Bootstrap::begin(Env::current(), dir, Options::default(), 3).unwrap();
+    let databases: Vec<Databases> = (0..3).map(|group| Databases::open(bootstrap.store(group), 1).unwrap()).collect();
     let set = REGISTRY.get(b"set").unwrap();
     let mut plan = Plan::new();
     let mut out = Encoder::new(Protocol::Resp2);
@@ -343,7 +343,7 @@ fn only_one_node_may_have_seed_data() {
     let failure = loop {
         match nodes.iter().find_map(|(node, _)| node.failure()) {
             Some(failure) => break failure.to_string(),
-            None => StdEnv.sleep(Duration::from_millis(5)),
+            None => Env::current().sleep(Duration::from_millis(5)),
         }
     };
     assert!(failure.contains("only one node may be seeded"), "{failure}");
@@ -386,7 +386,7 @@ fn cut_excludes_later_entries_in_batch() {
 }
 
 /// Writes a key on the group's leader and waits until the reply could be sent.
-fn put(node: &Node<StdEnv>, group: usize, key: &str) {
+fn put(node: &Node, group: usize, key: &str) {
     let (sender, outcome) = mpsc::channel();
     let mut writes = WriteBatch::new();
     writes.put(key, "v");
@@ -394,20 +394,20 @@ fn put(node: &Node<StdEnv>, group: usize, key: &str) {
     node.ask(group, node.lead(group).unwrap(), Box::new(move |outcome| sender.send(outcome).unwrap()));
     assert_eq!(outcome.recv().unwrap(), Confirmation::Reached);
     while node.holds_replies(group).is_some() {
-        StdEnv.sleep(Duration::from_millis(1));
+        Env::current().sleep(Duration::from_millis(1));
     }
 }
 
 /// Takes a cut while a client writes to the first group and then to the second, whose leader learns of the cut late.
 /// Returns false if the snapshots contain the later write without the earlier one, or `None` if marking timed out.
-fn cut_is_consistent(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
-    let mark = |node: &Node<StdEnv>| {
+fn cut_is_consistent(nodes: &[Arc<Node>], id: CutId, bug: &'static str) -> Option<bool> {
+    let mark = |node: &Node| {
         let (sender, marked) = mpsc::channel();
         node.mark_cut(id, move |groups| sender.send(groups).unwrap());
         marked.recv().unwrap()
     };
     nodes[2].want_cut(id);
-    let started = StdEnv.now();
+    let started = Env::current().now();
     let first = mark(&nodes[0]);
     let key = format!("{id:?}");
     let at = nodes.to_vec();
@@ -417,10 +417,10 @@ fn cut_is_consistent(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) 
             put(at, group, &key);
         }
     };
-    let client = StdEnv.spawn("client", writes).unwrap();
+    let client = Env::current().spawn("client", writes).unwrap();
     let client = match bug {
         "" => {
-            StdEnv.sleep(Duration::from_millis(20));
+            Env::current().sleep(Duration::from_millis(20));
             Some(client)
         }
         _ => {
@@ -430,12 +430,12 @@ fn cut_is_consistent(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) 
     };
 
     let others = [mark(&nodes[1]), mark(&nodes[2])];
-    let is_in_time = StdEnv.now().since(started) < MARK_TIME || !bug.is_empty();
+    let is_in_time = Env::current().now().since(started) < MARK_TIME || !bug.is_empty();
     for node in nodes {
         node.release_replies(id);
     }
 
-    assert!(client.is_none_or(EnvJoin::join));
+    assert!(client.is_none_or(JoinHandle::join));
     if !is_in_time || [vec![0], vec![1], vec![2]] != [&[first][..], &others].concat()[..] {
         return None;
     }
@@ -444,7 +444,7 @@ fn cut_is_consistent(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) 
     let has = |group: usize| loop {
         match nodes[2].take_cut(id, group) {
             Some(snapshot) => break snapshot.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
-            None => StdEnv.sleep(Duration::from_millis(5)),
+            None => Env::current().sleep(Duration::from_millis(5)),
         }
     };
     Some(has(0) || !has(1))
@@ -457,7 +457,7 @@ fn replies_are_held_until_all_groups_are_marked() {
     let nodes: Vec<_> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net).0).collect();
     net.0.set(nodes.clone()).unwrap();
     while !nodes.iter().enumerate().all(|(group, node)| node.lead(group).is_some()) {
-        StdEnv.sleep(Duration::from_millis(5));
+        Env::current().sleep(Duration::from_millis(5));
     }
 
     let is_consistent =
@@ -474,7 +474,7 @@ fn rejects_another_nodes_directory() {
     let dir = tempfile::tempdir().unwrap();
     let open = |number| {
         Node::open(
-            StdEnv,
+            Env::current(),
             dir.path(),
             Options::default(),
             (3, 0),

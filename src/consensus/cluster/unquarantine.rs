@@ -14,10 +14,10 @@ use super::node::{LOG_DIR, Node};
 use crate::cluster::knobs;
 use crate::raft::{BASE, Generation, GroupId, StoppedLog};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::set_aside::SetAside;
-use aidb_engine::lsm::{Durability, Engine, Options, WriteBatch};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Durability, Options, WriteBatch};
+use aidb_env::planted;
+use aidb_env::{Env, hooks};
 use std::path::Path;
 
 /// Whether [lossy](super::lossy_marker) tables may be restored.
@@ -50,16 +50,16 @@ fn without_wal(options: &Options) -> Options {
 /// # Errors
 /// Fails at the first unreadable engine. Falling back to an older one is unsafe, because it may hold a partial snapshot
 /// with the same generation.
-fn find<E: Env>(
-    env: &E,
-    quarantine: &SetAside<E>,
+fn find(
+    env: &Env,
+    quarantine: &SetAside,
     options: &Options,
     needs: &[RequiredData],
     losses: Losses,
 ) -> Result<Option<u64>> {
     for number in quarantine.engines()? {
         let (dir, options) = quarantine.locate(number, options);
-        let engine = Engine::open_read_only_in(env.clone(), &dir, without_wal(&options))?;
+        let engine = DB::open_read_only_in(env.clone(), &dir, without_wal(&options))?;
         // The lossy marker is written before a repaired engine can open.
         if losses == Losses::Refused && is_lossy(env, &dir)? {
             return Ok(None);
@@ -75,19 +75,19 @@ fn find<E: Env>(
 
 /// Restores a quarantined engine into `dir` if it has a group that the current one lacks, and returns whether it did.
 /// The node must be stopped.
-pub(crate) fn restore_quarantined<E: Env>(
-    env: &E,
+pub(crate) fn restore_quarantined(
+    env: &Env,
     dir: &Path,
-    quarantine: &SetAside<E>,
+    quarantine: &SetAside,
     options: &Options,
     losses: Losses,
 ) -> Result<bool> {
-    planted!(env, "repair_forgets_set_aside" => return Ok(false));
+    planted!("repair_forgets_set_aside" => return Ok(false));
     if quarantine.engines()?.is_empty() {
         return Ok(false);
     }
 
-    let current = Engine::open_in(env.clone(), dir, without_wal(options))?;
+    let current = DB::open_in(env.clone(), dir, without_wal(options))?;
     let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
 
     // A group whose log has never been truncated needs no engine.
@@ -106,7 +106,7 @@ pub(crate) fn restore_quarantined<E: Env>(
 
     if !available.is_empty() {
         let (quarantined_dir, options) = quarantine.locate(number, options);
-        let quarantined = Engine::open_in(env.clone(), &quarantined_dir, without_wal(&options))?;
+        let quarantined = DB::open_in(env.clone(), &quarantined_dir, without_wal(&options))?;
         for generation in available {
             copy_generation(&current, &quarantined, generation)?;
         }
@@ -118,12 +118,12 @@ pub(crate) fn restore_quarantined<E: Env>(
     current.close()?;
     drop(current);
     quarantine.bring_back(number)?;
-    env.reached("server.engine_taken_back");
+    hooks::reached("server.engine_taken_back");
     Ok(true)
 }
 
 /// Replaces a generation's data in `to`. The applied index is written last, so that a partial copy is ignored.
-fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generation) -> Result<()> {
+fn copy_generation(from: &DB, to: &DB, generation: Generation) -> Result<()> {
     let range = format::engine_key(generation, b"")..format::engine_end(generation);
     let applied_key = format::applied_key(generation);
     let mut batch = WriteBatch::new();
@@ -134,7 +134,7 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
         if *entry.key != *applied_key {
             batch.put(&entry.key, &entry.value);
         }
-        if knobs::COPY_BYTES.is_reached(to.env(), batch.bytes()) {
+        if knobs::COPY_BYTES.is_reached(batch.bytes()) {
             to.write_opt(std::mem::take(&mut batch), buffered())?;
         }
     }
@@ -144,10 +144,10 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
     to.write_opt(batch, buffered()).map(drop)
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Returns whether a restart would [restore](restore_quarantined) a quarantined engine. Blocks on disk I/O.
-    pub(crate) fn can_restore_quarantined(&self, quarantine: &SetAside<E>, options: &Options) -> bool {
-        planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
+    pub(crate) fn can_restore_quarantined(&self, quarantine: &SetAside, options: &Options) -> bool {
+        planted!("repair_forgets_set_aside" => return false);
         let missing = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
         let need = |group| RequiredData { generation: self.store(group).generation(), index: self.progress(group).0 };
         let needs: Vec<RequiredData> = missing.map(need).collect();

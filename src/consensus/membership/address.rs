@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Failure;
 use crate::failure;
-use crate::runtime::Platform;
+use aidb_env::Env;
 
 /// Default offset from the client port to the cluster bus port.
 pub const PORT_OFFSET: u16 = 10_000;
@@ -149,6 +149,6 @@ pub fn bind_ip(entry: &str) -> Result<IpAddr, Failure> {
 }
 
 /// Generates a server's client-visible node name: 40 random hexadecimal digits.
-pub fn random_name<P: Platform>() -> String {
-    (0..3).map(|_| format!("{:016x}", P::current().rand_u64())).collect::<String>()[..40].to_owned()
+pub fn random_name() -> String {
+    (0..3).map(|_| format!("{:016x}", Env::current().rand_u64())).collect::<String>()[..40].to_owned()
 }

@@ -22,7 +22,6 @@ use super::address::ListedNode;
 use super::node_dir::{NodeDir, NodeFile};
 use super::node_list::{Admission, NodeList};
 use super::{Failure, Membership, NodeSettings, Program};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{resolve, run_blocking, sleep};
 
 const HERE: &str = "here";
@@ -52,7 +51,7 @@ impl NodeAddresses {
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
-    pub fn read<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeAddresses>, Failure> {
+    pub fn read(dir: &NodeDir) -> Result<Option<NodeAddresses>, Failure> {
         dir.read(NodeFile::Addresses, |text| {
             Some(NodeAddresses { admission: Admission::parse(text)?, was_here: text.lines().any(|line| line == HERE) })
         })
@@ -70,7 +69,7 @@ impl NodeAddresses {
     }
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Rewrites the `PLACE` file if its contents would differ from `written`. Blocks on disk I/O.
     pub(crate) fn store_addresses(&self, settings: &dyn NodeSettings, written: &mut String) {
         let members = self.links.members();
@@ -79,7 +78,7 @@ impl<P: Platform> Membership<P> {
         let is_here = local.ip().is_some_and(|ip| ip.is_unspecified()) || settings.is_here(local);
         let text = members.admission(self.number, cluster).text() + if is_here { HERE } else { "" };
         if cluster != 0 && text != *written {
-            match run_blocking::<P, _>(|| self.dir.write(NodeFile::Addresses, &text)) {
+            match run_blocking(|| self.dir.write(NodeFile::Addresses, &text)) {
                 Ok(()) => *written = text,
                 Err(error) => self.links.warn(error),
             }
@@ -90,7 +89,7 @@ impl<P: Platform> Membership<P> {
     pub(crate) async fn seek_nodes(self: Arc<Self>, settings: Arc<dyn NodeSettings>) {
         let contacts = settings.contacts().unwrap_or_default();
         loop {
-            sleep::<P>(PROBE_INTERVAL).await;
+            sleep(PROBE_INTERVAL).await;
             for contact in &contacts {
                 let members = self.links.members();
                 if members.others().all(|node| self.links.is_up(node)) {
@@ -101,7 +100,7 @@ impl<P: Platform> Membership<P> {
                 }
 
                 // One name may resolve to all nodes.
-                for found in resolve::<P>(&contact.host, 0).await.unwrap_or_default() {
+                for found in resolve(&contact.host, 0).await.unwrap_or_default() {
                     // Errors are ignored because the loop retries.
                     let _ =
                         self.links.requester_at(&ListedNode { host: found.ip().to_string(), ..contact.clone() }).await;
@@ -114,7 +113,7 @@ impl<P: Platform> Membership<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::NodeId;
+    use aidb_env::NodeId;
 
     #[test]
     fn joined_node_keeps_its_listed_address() {

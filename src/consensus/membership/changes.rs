@@ -30,12 +30,11 @@ use super::join::read_application;
 use crate::cluster::frames::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::cluster::metadata::{Candidate, ClusterMetadata, NodeState, stored};
 use crate::raft::{GroupId, LeaderTerm};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Instant, run_blocking, sleep};
 use aidb_engine::base::coding::{get_u64, put_u64};
-use aidb_engine::env::NodeId;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{NodeId, hooks};
 
 /// How long a request waits for a leader to be elected.
 const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -95,12 +94,12 @@ pub enum Unanswered {
     NoLeader,
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Changes the metadata if this node leads the meta group, and waits for the commit. `change` may add other writes
     /// to the batch. `received_at` is the request's arrival time, or `None` for a planner step.
     pub async fn change_metadata<R>(
         &self,
-        received_at: Option<Instant<P>>,
+        received_at: Option<Instant>,
         change: impl FnOnce(&mut ClusterMetadata, &mut WriteBatch) -> Result<R, Unchanged>,
     ) -> Result<Changed<R>, Unchanged> {
         let _guard = self.reconciler.changing.lock().await;
@@ -122,7 +121,7 @@ impl<P: Platform> Membership<P> {
         let mut writes = WriteBatch::new();
         let result = change(&mut after, &mut writes)?;
         for (node, _) in before.present().filter(|(node, _)| !after.has(*node)) {
-            self.check_removable(&after, node, received_at.unwrap_or_else(Instant::<P>::now))?;
+            self.check_removable(&after, node, received_at.unwrap_or_else(Instant::now))?;
         }
 
         if after != before {
@@ -139,19 +138,14 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Checks that every group on `node` can work without it, using only reports received since `received_at`.
-    fn check_removable(
-        &self,
-        metadata: &ClusterMetadata,
-        node: NodeId,
-        received_at: Instant<P>,
-    ) -> Result<(), Unchanged> {
+    fn check_removable(&self, metadata: &ClusterMetadata, node: NodeId, received_at: Instant) -> Result<(), Unchanged> {
         let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, received_at);
         let has_majority = |voters: &Vec<NodeId>| {
             voters.is_empty()
                 || voters.iter().filter(|voter| metadata.has(**voter) && answers(**voter)).count() > voters.len() / 2
         };
         let has_quorum = |group: usize| {
-            planted!(P::current(), "cluster_forget_trusts_leader" => return self.is_led(group));
+            planted!("cluster_forget_trusts_leader" => return self.is_led(group));
             let leader = self.reached_leader(group).filter(|leader| answers(*leader));
             leader.and_then(|leader| self.voters(group, leader)).is_some_and(|sets| sets.iter().all(has_majority))
         };
@@ -186,14 +180,14 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Admits a server to the cluster and returns the contents of its `MEMBER` file.
-    async fn admit(&self, request: &[u8], received_at: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+    async fn admit(&self, request: &[u8], received_at: Instant) -> Result<Vec<u8>, Unchanged> {
         let (token, address) =
             read_application(self.links.members().program, request).ok_or_else(Unchanged::not_understood)?;
         if let Some(service) = self.service() {
             service.settings().check_growth().map_err(|why| Unchanged::Refused(why.into()))?;
         }
 
-        let candidate = Candidate { token, name: random_name::<P>(), address: address.to_string() };
+        let candidate = Candidate { token, name: random_name(), address: address.to_string() };
         let joined = self.change_metadata(Some(received_at), |metadata, _| {
             self.note_addresses(metadata);
             // The previous node at this address may have only just exited, so wait instead of rejecting.
@@ -230,13 +224,13 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Executes a request if this node leads the meta group, and returns the reply payload.
-    async fn carry_out(&self, kind: RequestKind, data: &[u8], received_at: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+    async fn carry_out(&self, kind: RequestKind, data: &[u8], received_at: Instant) -> Result<Vec<u8>, Unchanged> {
         let revision = match kind {
             RequestKind::Join => return self.admit(data, received_at).await,
             RequestKind::Forget => {
                 let changed =
                     self.change_metadata(Some(received_at), |metadata, _| self.remove(metadata, data)).await?;
-                P::current().reached("server.node_forgotten");
+                hooks::reached("server.node_forgotten");
                 changed.metadata.revision
             }
             _ => self.service().ok_or(Unchanged::NotLeader)?.carry_out(kind, data, received_at).await?,
@@ -264,7 +258,7 @@ impl<P: Platform> Membership<P> {
         route: Way,
         kind: RequestKind,
         data: &[u8],
-        connection: &mut Option<(NodeId, Requester<P>)>,
+        connection: &mut Option<(NodeId, Requester)>,
         in_doubt: &mut bool,
     ) -> Option<Outcome> {
         let (Way::To(node) | Way::Through(node)) = route else {
@@ -286,13 +280,11 @@ impl<P: Platform> Membership<P> {
     /// Like [`ask_once`](Self::ask_once), but handles the request locally. Retries while a pending election could still
     /// let it succeed.
     async fn decide_locally(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Option<Outcome> {
-        let received_at = Instant::<P>::now();
+        let received_at = Instant::now();
         loop {
             match self.carry_out(kind, data, received_at).await {
                 Ok(reply) => return Some(Outcome::Done(reply.into())),
-                Err(Unchanged::Waits(_)) if received_at.elapsed() < ELECTION_WAIT_TIMEOUT => {
-                    sleep::<P>(RETRY_DELAY).await
-                }
+                Err(Unchanged::Waits(_)) if received_at.elapsed() < ELECTION_WAIT_TIMEOUT => sleep(RETRY_DELAY).await,
                 Err(Unchanged::Refused(reason) | Unchanged::Waits(reason)) => return Some(Outcome::Refused(reason)),
                 Err(Unchanged::NotLeader) => return None,
                 Err(Unchanged::Unknown) => {
@@ -305,18 +297,18 @@ impl<P: Platform> Membership<P> {
 
     /// Retries a request until a leader decides it or the wait for an election times out.
     async fn decide(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Option<Outcome> {
-        let deadline = Instant::<P>::now() + ELECTION_WAIT_TIMEOUT;
+        let deadline = Instant::now() + ELECTION_WAIT_TIMEOUT;
         loop {
             if let Some(route) = self.way_to_meta_leader() {
-                P::current().reached("server.asking_leader");
+                hooks::reached("server.asking_leader");
                 if let Some(outcome) = self.ask_once(route, kind, data, &mut None, in_doubt).await {
                     return Some(outcome);
                 }
             }
-            if Instant::<P>::now() >= deadline || self.node.has_ended() || self.links.dismissal().is_some() {
+            if Instant::now() >= deadline || self.node.has_ended() || self.links.dismissal().is_some() {
                 return None;
             }
-            sleep::<P>(RETRY_DELAY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -349,7 +341,7 @@ impl<P: Platform> Membership<P> {
                     true => return,
                     false => None,
                 },
-                RequestKind::Metadata => run_blocking::<P, _>(|| cluster.copy_of_metadata(&data)),
+                RequestKind::Metadata => run_blocking(|| cluster.copy_of_metadata(&data)),
                 RequestKind::Relay => cluster.relay(&data).await,
                 _ => cluster.decide_locally(kind, &data, &mut false).await,
             };
@@ -364,7 +356,7 @@ impl<P: Platform> Membership<P> {
     pub async fn request_change(&self, kind: RequestKind, data: &[u8], in_doubt: &mut bool) -> Result<(), Unanswered> {
         let mut was_sent = false;
         let outcome = self.decide(kind, data, &mut was_sent).await;
-        planted!(P::current(), "cluster_open_outcome_refused" => was_sent = false);
+        planted!("cluster_open_outcome_refused" => was_sent = false);
         if let Some(Outcome::Done(reply)) = &outcome {
             self.await_revision(get_u64(reply, 0).unwrap_or(0)).await;
         }
@@ -373,7 +365,7 @@ impl<P: Platform> Membership<P> {
         // A rejection does not prove that an earlier attempt failed. Conflicts are still reported, because the caller
         // retries them with the same `in_doubt` flag.
         let may_refuse = !*in_doubt;
-        planted!(P::current(), "cluster_last_attempt_refuses" => let may_refuse = true);
+        planted!("cluster_last_attempt_refuses" => let may_refuse = true);
         match outcome {
             Some(Outcome::Done(_)) => Ok(()),
             Some(Outcome::Refused(reason)) if may_refuse || reason == CONFLICT => Err(Unanswered::Refused(reason)),
@@ -386,11 +378,11 @@ impl<P: Platform> Membership<P> {
     async fn await_revision(&self, revision: u64) {
         let is_lagging =
             |node| self.links.is_up(node) && self.links.status(node).is_some_and(|status| status.roster < revision);
-        let started = Instant::<P>::now();
+        let started = Instant::now();
         while self.known_revision() < revision && started.elapsed() < LOCAL_APPLY_TIMEOUT
             || self.links.members().others().any(is_lagging) && started.elapsed() < PEER_APPLY_TIMEOUT
         {
-            sleep::<P>(RETRY_DELAY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -22,11 +22,10 @@ use std::time::Duration;
 use super::Membership;
 use crate::cluster::frames::gossip::format::Vitals;
 use crate::raft::GroupId;
-use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
 use aidb_engine::base::health::{HealthState, NodeHealth, stall};
-use aidb_engine::env::{Mono, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, NodeId};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Replication lag thresholds: a node is far behind above the first, and has caught up again below the second.
@@ -95,7 +94,7 @@ pub(super) struct HealthWatch {
     was_complete: bool,
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Returns the health of this node.
     pub fn own_health(&self) -> NodeHealth {
         self.links.vitals(self.number).unwrap_or_default().health
@@ -114,7 +113,7 @@ impl<P: Platform> Membership<P> {
 
     /// Returns whether this node has fallen behind but no peer has better data, as in a cluster-wide write stall.
     pub fn lags_with_others(&self) -> bool {
-        planted!(P::current(), "health_all_lag_unready" => return false);
+        planted!("health_all_lag_unready" => return false);
         self.has_fallen_behind.load(Ordering::Relaxed) && !self.has_healthy_peer()
     }
 
@@ -151,14 +150,14 @@ impl<P: Platform> Membership<P> {
 
     pub(super) async fn watch_health(self: Arc<Self>, mut watch: HealthWatch) {
         loop {
-            sleep::<P>(CHECK_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
             self.node.stop_if_poisoned();
             self.check_health(&mut watch);
         }
     }
 
     pub(super) fn check_health(&self, watch: &mut HealthWatch) {
-        let env = P::current();
+        let env = Env::current();
         let raft = self.node.raft();
         let members = self.links.members();
         let now = env.now();
@@ -173,7 +172,7 @@ impl<P: Platform> Membership<P> {
         watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));
         let hanging = stall(self.node.engine().device_wait());
         let are_reads_hanging = hanging.is_some();
-        planted!(env, "health_hanging_leader_stays" => let are_reads_hanging = false);
+        planted!("health_hanging_leader_stays" => let are_reads_hanging = false);
         if are_reads_hanging {
             // A bad sector only hangs the reads that touch it, so avoid leading for a while after this read ends.
             watch.syncs.may_lead_at = now.after(LEADERSHIP_COOLDOWN);
@@ -202,9 +201,9 @@ impl<P: Platform> Membership<P> {
         watch.was_complete |= catch_up_reason.is_none();
         self.has_caught_up.store(catch_up_reason.is_none(), Ordering::Relaxed);
         self.has_fallen_behind.store(is_behind && watch.was_complete, Ordering::Relaxed);
-        planted!(env, "health_ready_without_copies" => let catch_up_reason = None);
+        planted!("health_ready_without_copies" => let catch_up_reason = None);
         let stall = stall(raft.round_age()).or(hanging);
-        planted!(env, "health_stall_unnoticed" => let stall = None);
+        planted!("health_stall_unnoticed" => let stall = None);
 
         let mean = watch.syncs.mean;
         let findings = [

@@ -47,10 +47,10 @@ use crate::cluster::frames::gossip::format::Credentials;
 use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::failure;
 use crate::runtime::tasks::{Instant, Latch, run_blocking, sleep, timeout, unblock};
-use crate::runtime::{Network, Platform, Runtime};
+use crate::runtime::{Network, Runtime};
 use aidb_engine::base::logging;
-use aidb_engine::env::NodeId;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, NodeId};
 
 /// How long to keep trying to join before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,14 +59,14 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the node list of the single-node cluster bootstrapped in this directory, if any.
-pub fn founder<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeList>, Failure> {
+pub fn founder(dir: &NodeDir) -> Result<Option<NodeList>, Failure> {
     dir.read(NodeFile::Founder, |text| {
         Some(NodeList::founding(Program::Server, vec![ListedNode::parse(text.trim()).ok()?], NodeId(1)))
     })
 }
 
 /// Records that the server at `own` is bootstrapping a single-node cluster.
-pub fn found<P: Platform>(dir: &NodeDir<P>, own: &ListedNode) -> Result<(), Failure> {
+pub fn found(dir: &NodeDir, own: &ListedNode) -> Result<(), Failure> {
     dir.create()?;
     dir.write(NodeFile::Founder, format!("{own}\n"))?;
     logging::info!(address = %own, "bootstrapping a new cluster");
@@ -87,23 +87,23 @@ pub fn rewrite_joining(text: &str) -> Option<String> {
 }
 
 /// A process that is trying to find and join a cluster.
-pub struct Applicant<'g, P: Platform> {
+pub struct Applicant<'g> {
     pub(super) settings: Arc<dyn NodeSettings>,
-    pub guard: &'g Guard<P>,
+    pub guard: &'g Guard,
     pub passwords: Passwords,
     /// A random token that distinguishes a retry from a new request.
     pub token: u64,
 }
 
-impl<'g, P: Platform> Applicant<'g, P> {
-    pub fn new(settings: Arc<dyn NodeSettings>, guard: &'g Guard<P>, passwords: Passwords) -> Self {
-        Applicant { settings, guard, passwords, token: P::current().rand_u64() }
+impl<'g> Applicant<'g> {
+    pub fn new(settings: Arc<dyn NodeSettings>, guard: &'g Guard, passwords: Passwords) -> Self {
+        Applicant { settings, guard, passwords, token: Env::current().rand_u64() }
     }
 
     /// Finds this process in the configured node list, if there is one.
     pub async fn find_own(&self) -> Result<Option<NodeList>, Failure> {
         let settings = self.settings.clone();
-        unblock::<P, _, _>("look-up", move || settings.find_own()).await?
+        unblock("look-up", move || settings.find_own()).await?
     }
 
     /// Returns the HELLO for a process that is not a node yet.
@@ -117,10 +117,10 @@ impl<'g, P: Platform> Applicant<'g, P> {
             identity,
             is_new: true,
             receiver: 0,
-            clock_ms: clock_ms::<P>(),
+            clock_ms: clock_ms(),
         };
 
-        let speaks = spoken_version::<P>(self.settings.compatible_with());
+        let speaks = spoken_version(self.settings.compatible_with());
         let greeting = Greeting { speaks, purpose: Purpose::Request, ..Greeting::SILENT };
         Handshake {
             hello,
@@ -194,22 +194,22 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     /// Returns the local IP address used to reach another machine.
     async fn local_ip(&self, seed: &ListedNode) -> Result<IpAddr, Failure> {
-        let network = Sockets::<P>::default();
+        let network = Sockets::default();
         let try_connect = async || {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
             // A dead machine never answers, and its name may soon resolve to a new one.
-            P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
+            timeout(HELLO_TIME, network.connect(address)).await??.local_addr()
         };
 
-        let deadline = Instant::<P>::now() + JOIN_TIMEOUT;
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         loop {
             match try_connect().await {
                 Ok(address) => return Ok(address.ip()),
-                Err(error) if Instant::<P>::now() > deadline => {
+                Err(error) if Instant::now() > deadline => {
                     return Err(failure!("cannot reach {seed}: {error}"));
                 }
-                Err(_) => sleep::<P>(RETRY_DELAY).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -233,10 +233,10 @@ impl<'g, P: Platform> Applicant<'g, P> {
 
     async fn fetch_hello(&self, address: &ListedNode) -> Option<Handshake> {
         let attempt = async {
-            let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
-            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other)
+            let (wire, _) = connect(&Sockets::default(), self.guard, address).await.ok()?;
+            Some(Requester::greet(wire, &self.hello()).await.ok()?.other)
         };
-        timeout::<P, _>(SEARCH_TIMEOUT, attempt).await.ok()?
+        timeout(SEARCH_TIMEOUT, attempt).await.ok()?
     }
 
     /// Returns the first of `contacts` that has metadata.
@@ -252,16 +252,16 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// Asks the nodes at `addresses` until one admits this server. Returns `None` if a survivor is recovering their
     /// cluster.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
-        let network = Sockets::<P>::default();
-        let deadline = Instant::<P>::now() + JOIN_TIMEOUT;
+        let network = Sockets::default();
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         let request = format!("{:016x} {own}", self.token);
         let mut last = String::new();
         let mut reported = String::new();
-        while Instant::<P>::now() < deadline {
+        while Instant::now() < deadline {
             for address in addresses {
                 let attempt = async {
                     let (wire, _) = connect(&network, self.guard, address).await?;
-                    let mut requester = Requester::<P>::greet(wire, &self.hello()).await?;
+                    let mut requester = Requester::greet(wire, &self.hello()).await?;
                     if let Some(why) = self.settings.program().program_mismatch(requester.other.hello.version) {
                         return Ok(Some(Outcome::Refused(format!("{address}: {why}"))));
                     }
@@ -287,14 +287,14 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     reported.clone_from(&last);
                 }
             }
-            sleep::<P>(RETRY_DELAY).await;
+            sleep(RETRY_DELAY).await;
         }
         Err(failure!("{last}; gave up after {} s", JOIN_TIMEOUT.as_secs()))
     }
 }
 
 /// Blocks until `work` is done, or `stopping` is set.
-pub(super) fn unless_stopped<P: Platform, T>(
+pub(super) fn unless_stopped<T>(
     stopping: &Latch,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -305,7 +305,7 @@ pub(super) fn unless_stopped<P: Platform, T>(
             done = work => done,
         }
     };
-    run_blocking::<P, _>(|| P::Runtime::current().block_on(done))
+    run_blocking(|| Runtime::current().block_on(done))
 }
 
 /// Returns this server's admission to an existing cluster, either stored in `dir` or newly obtained. Initial nodes and
@@ -313,10 +313,10 @@ pub(super) fn unless_stopped<P: Platform, T>(
 ///
 /// # Errors
 /// Fails if the cluster is unreachable or rejects this server.
-pub(super) fn admission<P: Platform>(
+pub(super) fn admission(
     settings: Arc<dyn NodeSettings>,
-    dir: &NodeDir<P>,
-    guard: &Guard<P>,
+    dir: &NodeDir,
+    guard: &Guard,
     passwords: impl FnOnce() -> Result<Passwords, Failure>,
     stopping: &Latch,
 ) -> Result<Option<Admission>, Failure> {
@@ -328,7 +328,7 @@ pub(super) fn admission<P: Platform>(
         return Admission::read(dir);
     }
 
-    let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(known_member))?;
+    let admitted = unless_stopped(stopping, Applicant::new(settings, guard, passwords()?).apply(known_member))?;
     if let Some(admission) = &admitted {
         admission.write(dir)?;
     }
@@ -339,12 +339,12 @@ pub(super) fn admission<P: Platform>(
     Ok(admitted)
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Records that the node at `address` has metadata. If this is an initial node with no entries, its ID previously
     /// belonged to another directory, so it stops in order to join as a new node.
     pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
         let is_uninitialized = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
-        planted!(P::current(), "cluster_empty_node_stays" => return);
+        planted!("cluster_empty_node_stays" => return);
         if is_uninitialized {
             self.rejoin_as_new(address);
         }
@@ -354,7 +354,7 @@ impl<P: Platform> Membership<P> {
     pub(super) fn rejoin_as_new(&self, address: &ListedNode) {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {
-            let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Replaced, format!("{address}\n")));
+            let written = run_blocking(|| self.dir.write(NodeFile::Replaced, format!("{address}\n")));
             *is_replaced = written.map_err(|why| self.links.warn(why)).is_ok();
         }
         if *is_replaced {
@@ -371,12 +371,12 @@ impl<P: Platform> Membership<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::{Env, StdEnv, write_file_atomic};
+    use aidb_env::{Env, write_file_atomic};
 
     #[test]
     fn member_file_round_trips() {
         let temporary = tempfile::tempdir().unwrap();
-        let dir = NodeDir::<StdEnv>::new(temporary.path());
+        let dir = NodeDir::new(temporary.path());
         assert_eq!(Admission::read(&dir), Ok(None));
         let node = |node: u64, address: &str| (NodeId(node), address.to_owned(), format!("{node:040}"));
         let nodes = vec![node(1, "db1:6379"), node(4, "[::1]:6379@7000")];
@@ -384,7 +384,7 @@ mod tests {
             Admission { own: NodeId(4), cluster: 255, groups: 32, list: "db1:6379,db2:6379".to_owned(), nodes };
         admission.write(&dir).unwrap();
         assert_eq!(Admission::read(&dir), Ok(Some(admission)));
-        write_file_atomic(StdEnv.disk(), &dir.path(NodeFile::Member), b"own 4\nnode x\n").unwrap();
+        write_file_atomic(Env::current().disk(), &dir.path(NodeFile::Member), b"own 4\nnode x\n").unwrap();
         assert!(Admission::read(&dir).unwrap_err().to_string().contains("damaged"));
     }
 }

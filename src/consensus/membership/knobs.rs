@@ -1,8 +1,8 @@
-//! The thresholds of nodes and their links that the simulator lowers; see `aidb_engine::env::knob::Knob`.
+//! The thresholds of nodes and their links that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use std::time::Duration;
 
-aidb_engine::declare_knobs! {
+aidb_env::declare_knobs! {
     /// Larger messages are sent in fragments. One of this size takes 10 ms at 100 Mbit/s.
     FRAGMENT_BYTES: usize = "cluster.fragment_bytes", 128 << 10, min 1 << 10;
     /// Maximum bytes queued for a peer, not counting the message that crosses the limit. The minimum holds the traffic

@@ -31,13 +31,13 @@ use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::cluster::node::Reload;
 use crate::failure;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
+use crate::runtime::Runtime;
 use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout, unblock};
-use crate::runtime::{Platform, Runtime};
 use aidb_engine::base::{ErrorKind, logging};
-use aidb_engine::env::{Mutex, NodeId};
 use aidb_engine::lsm::Options;
 use aidb_engine::lsm::set_aside::SetAside;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, NodeId};
 
 /// How long to wait for a write before treating its outcome as unknown.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,9 +63,9 @@ impl Place {
     /// Reads the membership from `dir`, or joins the cluster named in the settings. If neither applies, `founders`
     /// supplies the initial node list. `stopping` cancels the wait for a cluster. This blocks, and must be called from
     /// a task.
-    pub fn find<P: Platform>(
+    pub fn find(
         settings: Arc<dyn NodeSettings>,
-        (dir, options, guard): (&NodeDir<P>, &Options, &Guard<P>),
+        (dir, options, guard): (&NodeDir, &Options, &Guard),
         passwords: impl FnOnce() -> Result<Passwords, Failure>,
         founders: impl FnOnce() -> Result<NodeList, Failure>,
         stopping: &Latch,
@@ -94,15 +94,15 @@ impl Place {
 }
 
 /// A cluster node and its peer connections: the entry point to this [layer](super).
-pub struct Membership<P: Platform> {
-    pub node: Arc<Node<P>>,
-    pub links: Arc<Links<P>>,
+pub struct Membership {
+    pub node: Arc<Node>,
+    pub links: Arc<Links>,
     /// This node's ID.
     pub number: NodeId,
     groups: usize,
-    pub dir: NodeDir<P>,
-    listener: Mutex<P, Option<Sockets<P>>>,
-    service: OnceLock<Weak<dyn Service<P>>>,
+    pub dir: NodeDir,
+    listener: Mutex<Option<Sockets>>,
+    service: OnceLock<Weak<dyn Service>>,
     /// Announces changes of leaders and connections.
     pub changes: Changes,
     /// Signals that newer metadata has taken effect.
@@ -111,11 +111,11 @@ pub struct Membership<P: Platform> {
     pub(super) stopping: Arc<Latch>,
     /// The reason for stopping has been logged.
     has_logged_stop: AtomicBool,
-    pub(super) reconciler: Reconciler<P>,
+    pub(super) reconciler: Reconciler,
     /// The node is stopping in order to reopen, because its directory was replaced (see `join`) or must be rechecked.
-    pub(super) is_replaced: Mutex<P, bool>,
-    pub(super) rivals: Rivals<P>,
-    pub(super) repairs: Repairs<P>,
+    pub(super) is_replaced: Mutex<bool>,
+    pub(super) rivals: Rivals,
+    pub(super) repairs: Repairs,
     pub(super) has_caught_up: AtomicBool,
     /// The node caught up earlier and still has its replicas, but is now lagging.
     pub(super) has_fallen_behind: AtomicBool,
@@ -123,16 +123,15 @@ pub struct Membership<P: Platform> {
     pub(super) former_clusters: Vec<u64>,
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Opens the node's data in `dir`, retaining `log_bytes` of log. The node sets `stopping` when it must stop.
     ///
     /// If this fails and the directory contains a `LOST` file, the caller should start over with [`Place::find`].
-    #[inline(never)]
     pub fn open(
         Place { members, cluster, has_joined }: Place,
-        (dir, options, log_bytes): (NodeDir<P>, Options, u64),
+        (dir, options, log_bytes): (NodeDir, Options, u64),
         need_of_key: crate::cluster::NeedOfKey,
-        (listener, guard): (Sockets<P>, Guard<P>),
+        (listener, guard): (Sockets, Guard),
         stopping: Arc<Latch>,
     ) -> aidb_engine::Result<Arc<Self>> {
         let dir = dir.hold()?;
@@ -142,8 +141,8 @@ impl<P: Platform> Membership<P> {
         let groups = members.groups;
         let links = Links::guarded(members, guard);
         links.set_cluster(cluster);
-        let workers = P::Runtime::threads() / knobs::THREADS_PER_WORKER.get(&P::current());
-        knobs::THREADS_PER_WORKER.record(&P::current(), workers.min(groups) > 1);
+        let workers = Runtime::threads() / knobs::THREADS_PER_WORKER.get();
+        knobs::THREADS_PER_WORKER.record(workers.min(groups) > 1);
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
         let open =
             || Node::open(dir.env().clone(), &dir.0, options.clone(), (groups, 1), member, links.clone(), need_of_key);
@@ -169,7 +168,7 @@ impl<P: Platform> Membership<P> {
             number,
             groups,
             dir,
-            listener: Mutex::<P, _>::new(Some(listener)),
+            listener: Mutex::new(Some(listener)),
             service: OnceLock::new(),
             changes: Changes::default(),
             adoptions: Changes::default(),
@@ -182,10 +181,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Starts the node and its connections, with the `reloads` of the first groups.
-    ///
-    /// Generic only over the platform, so that the server reuses the copy that `Replicated` instantiates.
-    #[inline(never)]
-    pub fn start(self: &Arc<Self>, service: &Arc<dyn Service<P>>, reloads: Vec<Reload>) -> Result<(), Failure> {
+    pub fn start(self: &Arc<Self>, service: &Arc<dyn Service>, reloads: Vec<Reload>) -> Result<(), Failure> {
         assert!(self.service.set(Arc::downgrade(service)).is_ok(), "a node starts once");
         let mut watch = HealthWatch::default();
         self.check_health(&mut watch);
@@ -222,7 +218,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Returns the node's application, unless it has stopped or not started yet.
-    pub(super) fn service(&self) -> Option<Arc<dyn Service<P>>> {
+    pub(super) fn service(&self) -> Option<Arc<dyn Service>> {
         self.service.get()?.upgrade()
     }
 
@@ -306,7 +302,7 @@ impl<P: Platform> Membership<P> {
             self.node.raft().limit_pin_waits();
         }
         let node = self.node.clone();
-        let _ = unblock::<P, _, _>("leave", move || node.leave()).await;
+        let _ = unblock("leave", move || node.leave()).await;
     }
 
     /// Closes all peer connections and stops this node's tasks. Call it after [`close`](Self::close).
@@ -321,7 +317,7 @@ impl<P: Platform> Membership<P> {
 
     /// Like [`now_ms`](Self::now_ms), in microseconds.
     pub fn now_us(&self) -> u64 {
-        planted!(P::current(), "cluster_own_clock" => return P::current().wall().0);
+        planted!("cluster_own_clock" => return Env::current().wall().0);
         self.links.clocks.now_us()
     }
 
@@ -369,10 +365,10 @@ impl<P: Platform> Membership<P> {
     pub async fn admit_writes(&self) {
         let delay = self.node.engine().write_delay();
         if !delay.is_zero() {
-            sleep::<P>(delay).await;
+            sleep(delay).await;
         }
         while self.is_stalled() {
-            sleep::<P>(STALL_PAUSE).await;
+            sleep(STALL_PAUSE).await;
         }
     }
 
@@ -437,14 +433,14 @@ impl<P: Platform> Membership<P> {
         let pending_bytes =
             leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
         let time = OUTCOME_TIMEOUT + Duration::from_secs(pending_bytes / OUTCOME_BYTES_PER_SECOND);
-        let deadline = Instant::<P>::now() + time;
+        let deadline = Instant::now() + time;
         let mut lost = Vec::new();
 
         for (group, lead, mut outcome) in asked {
             let outcome = loop {
-                match timeout::<P, _>(OUTCOME_POLL_INTERVAL, &mut outcome).await {
+                match timeout(OUTCOME_POLL_INTERVAL, &mut outcome).await {
                     Ok(outcome) => break outcome.ok(),
-                    Err(_) if Instant::<P>::now() >= deadline || self.is_stranded(group, lead) => break None,
+                    Err(_) if Instant::now() >= deadline || self.is_stranded(group, lead) => break None,
                     Err(_) => {}
                 }
             };
@@ -497,7 +493,7 @@ impl<P: Platform> Membership<P> {
     }
 }
 
-impl<P: Platform> LinkOwner for Membership<P> {
+impl LinkOwner for Membership {
     fn passwords(&self) -> Passwords {
         self.service().map_or(Passwords(Some(Vec::new())), |service| service.passwords())
     }

@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 
 use super::Failure;
 use crate::failure;
-use crate::runtime::Platform;
 use aidb_engine::base::Error;
+use aidb_engine::base::file_check::exists;
 use aidb_engine::base::hash::hash64;
-use aidb_engine::env::file_check::exists;
-use aidb_engine::env::{Disk, read_file, write_file_atomic};
 use aidb_engine::lsm::set_aside::DAMAGED_DIR;
+use aidb_env::{Env, read_file, write_file_atomic};
 
 /// A state file in the directory. Each variant names the module that defines its format.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,25 +84,25 @@ impl NodeFile {
 
 /// A node's data directory, with access to its state files. Displays as its path.
 #[derive(Clone)]
-pub struct NodeDir<P: Platform>(pub PathBuf, P);
+pub struct NodeDir(pub PathBuf, Env);
 
-impl<P: Platform> fmt::Display for NodeDir<P> {
+impl fmt::Display for NodeDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.display().fmt(f)
     }
 }
 
-impl<P: Platform> NodeDir<P> {
+impl NodeDir {
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        NodeDir::in_env(P::current(), path)
+        NodeDir::in_env(Env::current(), path)
     }
 
-    pub(crate) fn in_env(env: P, path: impl Into<PathBuf>) -> Self {
+    pub(crate) fn in_env(env: Env, path: impl Into<PathBuf>) -> Self {
         NodeDir(path.into(), env)
     }
 
     /// Returns the environment through which the directory must be accessed.
-    pub(crate) fn env(&self) -> &P {
+    pub(crate) fn env(&self) -> &Env {
         &self.1
     }
 

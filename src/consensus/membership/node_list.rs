@@ -13,11 +13,10 @@ use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Program};
 use crate::cluster::frames::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
-use crate::runtime::Platform;
 use aidb_engine::base::hash::hash64;
 use aidb_engine::base::logging;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::NodeId;
+use aidb_env::{NodeId, hooks};
 
 /// An entry in the node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -268,15 +267,15 @@ impl Admission {
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
-    pub fn read<P: Platform>(dir: &NodeDir<P>) -> Result<Option<Admission>, Failure> {
+    pub fn read(dir: &NodeDir) -> Result<Option<Admission>, Failure> {
         dir.read(NodeFile::Member, Admission::parse)
     }
 
     /// Writes the file, creating `dir` if necessary.
-    pub fn write<P: Platform>(&self, dir: &NodeDir<P>) -> Result<(), Failure> {
+    pub fn write(&self, dir: &NodeDir) -> Result<(), Failure> {
         dir.create()?;
         dir.write(NodeFile::Member, self.text())?;
-        P::current().reached("server.joined");
+        hooks::reached("server.joined");
         logging::info!(node = %self.own, "joining a cluster");
         Ok(())
     }

@@ -36,15 +36,14 @@ use crate::cluster::frames::format::{LedGroup, Status};
 use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
 use crate::raft::GroupId;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{run_blocking, sleep, timeout};
 use aidb_engine::base::coding::{get_u64, put_u64};
 use aidb_engine::base::logging;
-use aidb_engine::env::{Disk, Mono, Mutex, NodeId};
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
 use aidb_engine::store::key_layout::function_keys;
 use aidb_engine::store::{MemoryStore, Store};
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex, NodeId, hooks};
 
 /// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";
@@ -58,16 +57,16 @@ const FETCH_DELAY: Duration = Duration::from_millis(400);
 
 /// Per-node reconciler state.
 #[derive(Default)]
-pub(super) struct Reconciler<P: Platform> {
+pub(super) struct Reconciler {
     /// Serializes metadata changes.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// The metadata as applied by the local replica.
-    metadata: Mutex<P, Option<Arc<ClusterMetadata>>>,
+    metadata: Mutex<Option<Arc<ClusterMetadata>>>,
     /// The latest metadata whose nodes, settings, users and libraries have been adopted. It comes from either the local
     /// replica or a peer.
-    known: Mutex<P, Option<Arc<ClusterMetadata>>>,
+    known: Mutex<Option<Arc<ClusterMetadata>>>,
     /// Held while metadata is being adopted.
-    adopting: Mutex<P, ()>,
+    adopting: Mutex<()>,
     /// The meta group's applied index when `metadata` was read.
     read_at: AtomicU64,
     /// The last revision whose target memberships were passed to the groups, or 0 if there is none yet.
@@ -75,14 +74,14 @@ pub(super) struct Reconciler<P: Platform> {
     /// The revision at which the planner had nothing left to do, or 0 while work remains.
     complete_at: AtomicU64,
     /// For each group, the revision at which its target membership last changed.
-    targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
+    targets_at: Mutex<BTreeMap<GroupId, u64>>,
     /// The unresponsive nodes, and when each stopped responding.
-    unresponsive: Mutex<P, BTreeMap<NodeId, Mono>>,
+    unresponsive: Mutex<BTreeMap<NodeId, Mono>>,
     /// This node's data size and free disk space, in bytes.
-    disk: Mutex<P, (u64, u64)>,
+    disk: Mutex<(u64, u64)>,
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Returns the index of the meta group.
     pub fn meta_group(&self) -> usize {
         self.groups()
@@ -138,16 +137,16 @@ impl<P: Platform> Membership<P> {
 
     /// Runs the reconciliation loop until the node stops.
     pub async fn reconcile(self: Arc<Self>) {
-        let mut check_at = P::current().now();
+        let mut check_at = Env::current().now();
         let mut addresses = String::new();
         let mut last_members = None;
         while let Some(service) = self.service()
             && !self.node.has_ended()
         {
-            let is_check_due = P::current().now() >= check_at;
+            let is_check_due = Env::current().now() >= check_at;
             if is_check_due {
-                check_at = P::current().now().after(CHECK_INTERVAL);
-                run_blocking::<P, _>(|| self.measure_disk());
+                check_at = Env::current().now().after(CHECK_INTERVAL);
+                run_blocking(|| self.measure_disk());
                 service.tick();
                 self.node.forget_old_cuts();
             }
@@ -159,7 +158,7 @@ impl<P: Platform> Membership<P> {
 
             let members = self.links.members();
             if members.len() == 1 {
-                self.links.clocks.follow_own(Reading::now::<P>());
+                self.links.clocks.follow_own(Reading::now());
             }
 
             let has_moved =
@@ -188,9 +187,9 @@ impl<P: Platform> Membership<P> {
         // Single-group clusters keep the short interval, because their nodes compare the applied indexes that each step
         // announces.
         if self.groups() > 1 && is_settled() {
-            let _ = timeout::<P, _>(IDLE_INTERVAL, self.changes.until(|| !is_settled())).await;
+            let _ = timeout(IDLE_INTERVAL, self.changes.until(|| !is_settled())).await;
         } else {
-            sleep::<P>(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -239,7 +238,7 @@ impl<P: Platform> Membership<P> {
 
         let (applied, last) = self.node.progress(self.meta_group());
         if self.reconciler.read_at.load(Ordering::Relaxed) != applied {
-            run_blocking::<P, _>(|| self.read_metadata())?;
+            run_blocking(|| self.read_metadata())?;
             self.reconciler.read_at.store(applied, Ordering::Relaxed);
         }
 
@@ -305,7 +304,7 @@ impl<P: Platform> Membership<P> {
             self.links.change_members(|members| members.follow(metadata));
         }
 
-        P::current().observe(metadata);
+        hooks::observe(metadata);
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
         if let Some(service) = self.service() {
@@ -319,9 +318,9 @@ impl<P: Platform> Membership<P> {
         loop {
             let sources = self.links.members().others().filter(|node| self.links.is_up(*node));
             let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
-            sleep::<P>(FETCH_DELAY).await;
+            sleep(FETCH_DELAY).await;
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
-            planted!(P::current(), "cluster_newcomer_refused" => continue);
+            planted!("cluster_newcomer_refused" => continue);
             if self.links.cluster() == 0 && self.node.is_new() {
                 // This node may be about to rejoin with a different ID.
                 continue;
@@ -331,7 +330,7 @@ impl<P: Platform> Membership<P> {
             put_u64(&mut request, self.known_metadata().map_or(u64::MAX, |metadata| metadata.libraries));
             if let Ok(mut requester) = self.links.requester(node).await
                 && let Ok(Outcome::Done(copy)) = requester.ask(RequestKind::Metadata, &request).await
-                && let Err(error) = run_blocking::<P, _>(|| self.adopt_copy(&copy))
+                && let Err(error) = run_blocking(|| self.adopt_copy(&copy))
             {
                 self.links.warn(format!("cannot read the metadata of another node: {error}"));
             }
@@ -339,7 +338,7 @@ impl<P: Platform> Membership<P> {
     }
 
     fn adopt_copy(&self, copy: &[u8]) -> aidb_engine::Result<()> {
-        let data = MemoryStore::<P>::new();
+        let data = MemoryStore::new();
         let mut batch = WriteBatch::new();
         for write in writes(copy) {
             let Some(Write::Put(key, value)) = write else {
@@ -371,7 +370,6 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Returns the latest status of this node and each connected peer.
-    #[inline(never)]
     pub fn reports(&self) -> BTreeMap<NodeId, Status> {
         let status = |node| {
             if node == self.number {
@@ -384,7 +382,6 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Builds the planner's input from the latest node reports.
-    #[inline(never)]
     pub fn seen(&self, metadata: &ClusterMetadata) -> Seen {
         let reports = self.reports();
         let settled = settled_groups(reports.values(), &self.reconciler.targets_at.lock());
@@ -392,7 +389,7 @@ impl<P: Platform> Membership<P> {
         let report =
             |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
         let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
-        let now = P::current().now();
+        let now = Env::current().now();
         let mut unresponsive = self.reconciler.unresponsive.lock();
         let unresponsive_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
         *unresponsive =
@@ -405,7 +402,7 @@ impl<P: Platform> Membership<P> {
     /// Returns the time until an unresponsive node's replicas are rebuilt elsewhere, or `None` if they never will be.
     pub fn time_until_replaced(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<Duration> {
         let since = *self.reconciler.unresponsive.lock().get(&node)?;
-        Some(replace_after(metadata)?.saturating_sub(P::current().now().since(since)))
+        Some(replace_after(metadata)?.saturating_sub(Env::current().now().since(since)))
     }
 
     /// Returns whether `node` is the local node or a connected peer.
@@ -447,7 +444,7 @@ impl<P: Platform> Membership<P> {
     fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
         let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));
-        planted!(P::current(), "gate_version_of_newest_node" => return versions.fold(self.links.own_version(), u32::max));
+        planted!("gate_version_of_newest_node" => return versions.fold(self.links.own_version(), u32::max));
         versions.fold(self.links.own_version(), u32::min)
     }
 
@@ -462,7 +459,7 @@ impl<P: Platform> Membership<P> {
         // A node accepts entries only after all peers have answered its recovery requests.
         let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
         let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
-        planted!(P::current(), "cluster_changes_during_bootstrap" => let have_recovered = true);
+        planted!("cluster_changes_during_bootstrap" => let have_recovered = true);
         if !have_recovered {
             return false;
         }
@@ -477,7 +474,7 @@ impl<P: Platform> Membership<P> {
         let nodes = members.all().map(member).collect();
         let mut metadata = ClusterMetadata::bootstrap(
             self.common_version(VERSION_MIN),
-            P::current().rand_u64().max(1),
+            Env::current().rand_u64().max(1),
             nodes,
             self.groups(),
         );

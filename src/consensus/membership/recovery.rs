@@ -20,7 +20,6 @@
 //! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
 
 use crate::membership::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,16 +36,16 @@ use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
 use crate::failure;
 use crate::raft::NodeConfig;
-use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
+use aidb_engine::base::file_check::exists;
 use aidb_engine::base::logging;
-use aidb_engine::env::file_check::{exists, is_absent};
-use aidb_engine::env::{Disk, read_file, write_file_atomic};
 use aidb_engine::lsm::set_aside::SetAside;
 use aidb_engine::lsm::{Options, WriteBatch};
-use aidb_engine::planted;
 use aidb_engine::store::Store;
 use aidb_engine::store::key_layout::{RECEIPT_KEYS, slots_of};
+use aidb_env::disk::is_absent;
+use aidb_env::planted;
+use aidb_env::{Env, hooks, read_file, write_file_atomic};
 
 pub(super) const RECOVERED: &str = "RECOVERED";
 /// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
@@ -55,16 +54,16 @@ const FORMER_CLUSTERS: &str = "former-clusters";
 const KEYS_END: &[u8] = b"\xff";
 
 /// An operator's request to recover from quorum loss.
-pub struct Recovery<'r, P: Platform> {
+pub struct Recovery<'r> {
     /// This node's directory, and those of other stopped survivors.
-    pub dir: &'r NodeDir<P>,
+    pub dir: &'r NodeDir,
     pub others: Vec<PathBuf>,
     pub options: Options,
     /// The new cluster's initial nodes.
     pub members: NodeList,
     pub log_bytes: u64,
     /// Used to check whether the old cluster's nodes are running.
-    pub applicant: &'r Applicant<'r, P>,
+    pub applicant: &'r Applicant<'r>,
 }
 
 /// A group's most up-to-date store and its last log index.
@@ -74,17 +73,17 @@ type LatestCopy = (Arc<dyn Store>, u64);
 /// May return the index at which the new log has to start.
 pub type Reseed<'a> = &'a dyn Fn(&dyn Store, u64, bool) -> aidb_engine::Result<Option<u64>>;
 
-fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
+fn sibling_dir(dir: &NodeDir, suffix: &str) -> NodeDir {
     let mut name = dir.0.as_os_str().to_owned();
     name.push(suffix);
     NodeDir::in_env(dir.env().clone(), name)
 }
 
-fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> aidb_engine::Result<bool> {
+fn is_recovered(dir: &NodeDir) -> aidb_engine::Result<bool> {
     exists(dir.env(), &dir.0.join(RECOVERED))
 }
 
-fn rename<P: Platform>(from: &NodeDir<P>, to: &NodeDir<P>) -> Result<(), Failure> {
+fn rename(from: &NodeDir, to: &NodeDir) -> Result<(), Failure> {
     let env = to.env();
     let parent = to.0.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let renamed = env.disk().rename(&from.0, &to.0).and_then(|()| env.disk().sync_dir(parent));
@@ -100,7 +99,7 @@ fn parse_cluster_ids(text: &str) -> Vec<u64> {
 ///
 /// # Errors
 /// The disk fails.
-pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_requested: bool) -> Result<(), Failure> {
+pub fn tidy_up(dir: &NodeDir, is_requested: bool) -> Result<(), Failure> {
     if !dir.has_cluster() {
         let new = sibling_dir(dir, ".recovering");
         return if is_recovered(&new)? { rename(&new, dir) } else { Ok(()) };
@@ -114,7 +113,7 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_requested: bool) -> Result<(), 
 }
 
 /// Returns an error that explains what to do when several nodes have each recovered into a separate cluster.
-pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &SettingNames) -> Failure {
+pub(super) fn several_have_recovered(dir: &NodeDir, names: &SettingNames) -> Failure {
     failure!(
         "several nodes have recovered, and their data may differ. Stop all nodes. On each recovered node, \
          replace {dir} with the newest {}, which holds its previous data. Then start them without {}. If \
@@ -126,7 +125,7 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
 }
 
 /// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
-pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> aidb_engine::Result<Vec<u64>> {
+pub(super) fn former_clusters(dir: &NodeDir) -> aidb_engine::Result<Vec<u64>> {
     let path = dir.0.join(RECOVERED);
     match read_file(dir.env().disk(), &path) {
         Ok(bytes) => Ok(parse_cluster_ids(&String::from_utf8_lossy(&bytes))),
@@ -172,9 +171,8 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
     Ok(())
 }
 
-impl<P: Platform> Recovery<'_, P> {
+impl Recovery<'_> {
     /// Re-creates the cluster, unless this node has already recovered, and lets the application `reseed` each group.
-    #[inline(never)]
     pub fn run(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir)? {
@@ -188,7 +186,7 @@ impl<P: Platform> Recovery<'_, P> {
     }
 
     fn recover(&self, reseed: Reseed<'_>) -> Result<(), Failure> {
-        let env = P::current();
+        let env = Env::current();
         let dir = self.dir;
         if !dir.has(NodeFile::Engine) {
             return Err(failure!("{dir} contains no node data: use this setting only on the surviving node"));
@@ -244,7 +242,7 @@ impl<P: Platform> Recovery<'_, P> {
             candidates.find(|candidate| env.disk().list(&candidate.0).is_err()).expect("some name is free");
         rename(dir, &previous_dir)?;
         rename(&new, dir)?;
-        env.reached("server.recovered");
+        hooks::reached("server.recovered");
         logging::warn!(
             last_entries = %last_entries.join(" "),
             previous_data = %previous_dir,
@@ -265,7 +263,7 @@ impl<P: Platform> Recovery<'_, P> {
         )
     }
 
-    fn latest_copies(&self, nodes: &[Stopped<P>]) -> Result<Vec<LatestCopy>, Failure> {
+    fn latest_copies(&self, nodes: &[Stopped]) -> Result<Vec<LatestCopy>, Failure> {
         let groups = self.members.groups;
         let mut copies = Vec::new();
         let mut missing = Vec::new();
@@ -295,7 +293,7 @@ impl<P: Platform> Recovery<'_, P> {
         for (node, member) in former.present() {
             let address = program.address(&member.address)?;
             let ask = async { Ok(self.applicant.cluster_at(&address).await) };
-            if unless_stopped::<P, _>(&Latch::default(), ask)? == Some(former.cluster) {
+            if unless_stopped(&Latch::default(), ask)? == Some(former.cluster) {
                 running.push(member.address.as_str());
                 running_voters += usize::from(votes(node));
             }
@@ -324,14 +322,14 @@ impl<P: Platform> Recovery<'_, P> {
     /// Durably writes the new cluster's data to `new`.
     fn fill(
         &self,
-        new: &NodeDir<P>,
+        new: &NodeDir,
         copies: &[LatestCopy],
         is_lossy: bool,
         meta: &dyn Store,
         former: &ClusterMetadata,
         reseed: Reseed<'_>,
     ) -> Result<(), Failure> {
-        let env = P::current();
+        let env = Env::current();
         new.clear(&[])?;
         if let Some(groups) = self.dir.read_bytes(NodeFile::Groups)? {
             new.write(NodeFile::Groups, groups)?;
@@ -359,7 +357,7 @@ impl<P: Platform> Recovery<'_, P> {
             batch.put([FIRST_FORMER, &key].concat(), value);
         }
 
-        planted!(env, "recovery_forgets_metadata" => batch = WriteBatch::new());
+        planted!("recovery_forgets_metadata" => batch = WriteBatch::new());
         new_meta.write(&mut batch)?;
         drop(new_meta);
 
@@ -386,7 +384,7 @@ fn copy(from: &dyn Store, to: &dyn Store, is_excluded: impl Fn(&[u8]) -> bool) -
         if !is_excluded(key) {
             batch.put(key, walk.value()?);
         }
-        if knobs::RECOVERY_BATCH_BYTES.is_reached(&CurrentEnv, batch.bytes()) {
+        if knobs::RECOVERY_BATCH_BYTES.is_reached(batch.bytes()) {
             to.write(&mut batch)?;
         }
         walk.next()?;

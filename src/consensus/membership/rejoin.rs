@@ -24,24 +24,23 @@ use super::recovery::RECOVERED;
 use super::{Failure, Membership, NodeSettings};
 use crate::cluster::node::LOG_DIR;
 use crate::failure;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking};
 use aidb_engine::base::{Error, logging};
-use aidb_engine::env::Disk;
 use aidb_engine::lsm::second_look::open_patiently;
 use aidb_engine::lsm::set_aside::SetAside;
+use aidb_env::hooks;
 
 const PERMANENT_PREFIX: &str = "for good: ";
 
 /// Returns whether `error` reports corruption in the Raft log in `dir`.
-pub(super) fn is_log_corruption<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
+pub(super) fn is_log_corruption(dir: &NodeDir, error: &Error) -> bool {
     let absolute = |path| dir.env().disk().absolute(path);
     let log = dir.0.join(LOG_DIR);
     error.damaged_file().is_some_and(|file| absolute(file).starts_with(absolute(&log)))
 }
 
 /// Returns the reason, if any, why the node must abandon this directory and rejoin.
-pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option<String> {
+pub(super) fn finding(dir: &NodeDir, stopping: &Latch) -> Option<String> {
     if dir.has(NodeFile::Lost) {
         let text = dir.read(NodeFile::Lost, |text| Some(text.to_owned()));
         return text.unwrap_or_else(|why| Some(format!("{PERMANENT_PREFIX}{why}")));
@@ -65,7 +64,7 @@ pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option
         .map(|file| format!("{} is damaged", dir.path(file).display()))
 }
 
-fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -> bool {
+fn is_damaged(dir: &NodeDir, file: NodeFile, stopping: &Latch) -> bool {
     let is_valid = |text: &str| match file {
         NodeFile::Member | NodeFile::Addresses => Admission::parse(text).is_some(),
         _ => peer_ids::parse(text).is_some_and(|lines| !lines.is_empty()),
@@ -82,7 +81,7 @@ fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -
 }
 
 /// Collects peer addresses from the settings and from any state files that are still readable.
-fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Result<Vec<ListedNode>, Failure> {
+fn contacts(dir: &NodeDir, settings: &dyn NodeSettings) -> Result<Vec<ListedNode>, Failure> {
     let mut contacts = settings.contacts()?;
     for file in [NodeFile::Addresses, NodeFile::Member] {
         let Ok(Some(Admission { own, nodes, .. })) = dir.read(file, Admission::parse) else { continue };
@@ -93,13 +92,12 @@ fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Resul
 }
 
 /// Joins the cluster as a new node and quarantines the old node's files. Blocks.
-#[inline(never)]
-pub(super) fn replace<P: Platform>(
-    dir: &NodeDir<P>,
-    quarantine: &SetAside<P>,
+pub(super) fn replace(
+    dir: &NodeDir,
+    quarantine: &SetAside,
     finding: &str,
     settings: &Arc<dyn NodeSettings>,
-    applicant: &Applicant<'_, P>,
+    applicant: &Applicant<'_>,
     stopping: &Latch,
 ) -> Result<Admission, Failure> {
     let why = finding.trim_start_matches(PERMANENT_PREFIX);
@@ -116,7 +114,7 @@ pub(super) fn replace<P: Platform>(
         let contact = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("no other node is known")?;
         applicant.apply(Some(contact.clone())).await?.ok_or_else(|| "no cluster was found".into())
     };
-    let admission = unless_stopped::<P, _>(stopping, apply).map_err(|refusal| {
+    let admission = unless_stopped(stopping, apply).map_err(|refusal| {
         if why == finding {
             // Errors are ignored because the file may not exist.
             let _ = dir.remove(NodeFile::Lost);
@@ -136,11 +134,11 @@ pub(super) fn replace<P: Platform>(
     })?;
     admission.write(dir)?;
     dir.remove(NodeFile::Lost)?;
-    P::current().reached("server.lost_directory_replaced");
+    hooks::reached("server.lost_directory_replaced");
     Ok(admission)
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Rejoins as a new node if this one was removed before it started and the settings allow it.
     pub(super) fn check_rejoin(&self) {
         let was_removed = self.links.dismissal().is_some_and(|dismissal| !dismissal.is_orderly);
@@ -151,7 +149,7 @@ impl<P: Platform> Membership<P> {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {
             let finding = "the cluster will not readmit this node with its current directory";
-            *is_replaced = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, finding)).is_ok();
+            *is_replaced = run_blocking(|| self.dir.write(NodeFile::Lost, finding)).is_ok();
         }
         if *is_replaced {
             self.stopping.set();
@@ -166,8 +164,7 @@ impl<P: Platform> Membership<P> {
             // A lost log tail is reported against the directory. Record it, because reopening would mistake it for a
             // crash.
             if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) {
-                let written =
-                    run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{error}")));
+                let written = run_blocking(|| self.dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{error}")));
                 *is_replaced = written.is_ok();
             } else {
                 logging::error!(%error, "reopening the node to reread its Raft log");

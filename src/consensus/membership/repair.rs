@@ -27,15 +27,14 @@ use crate::cluster::repair::DamageSurvey;
 use crate::cluster::unquarantine::{Losses, restore_quarantined};
 use crate::cluster::{Node, lossy_marker};
 use crate::raft::{Generation, GroupId, RepairOrder};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 use aidb_engine::base::health::{HealthState, RepairHistory, RepairStatus};
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Disk, Mono, Mutex, NodeId};
 use aidb_engine::lsm::Options;
 use aidb_engine::lsm::second_look::open_patiently;
 use aidb_engine::lsm::set_aside::SetAside;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex, NodeId, hooks};
 
 /// Delay between steps of a repair.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,13 +51,13 @@ const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(60);
 const CHUNK_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's repair state.
-pub(super) struct Repairs<P: Platform> {
-    set_aside: SetAside<P>,
+pub(super) struct Repairs {
+    set_aside: SetAside,
     /// Whether the quarantine holds this node's engine, as opposed to a previous node's whole directory.
     has_quarantined_engine: bool,
     /// The engine options, or `None` if the quarantined files cannot be restored even though they open.
     options: Option<Options>,
-    pub(super) state: Mutex<P, RepairState>,
+    pub(super) state: Mutex<RepairState>,
 }
 
 #[derive(Clone, Default)]
@@ -100,16 +99,16 @@ struct RepairRun {
     reopen_backoff: Duration,
 }
 
-impl<P: Platform> Repairs<P> {
+impl Repairs {
     /// Opens a node and returns it with its repair state. If it `has_replicas` elsewhere, a corrupt engine is replaced
     /// with an empty one, and log corruption is recorded for the next startup.
     pub(super) fn open_node(
-        dir: &NodeDir<P>,
+        dir: &NodeDir,
         options: &Options,
         has_replicas: bool,
         stopping: &Latch,
-        open: impl Fn() -> Result<Node<P>>,
-    ) -> Result<(Node<P>, Repairs<P>)> {
+        open: impl Fn() -> Result<Node>,
+    ) -> Result<(Node, Repairs)> {
         let env = dir.env();
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
         let may_restore = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
@@ -131,7 +130,7 @@ impl<P: Platform> Repairs<P> {
             && !rejoin::is_log_corruption(dir, error)
         {
             move_engine(&set_aside, error)?;
-            env.reached("server.engine_set_aside");
+            hooks::reached("server.engine_set_aside");
             opened = open_with_retries();
         }
 
@@ -151,12 +150,12 @@ impl<P: Platform> Repairs<P> {
         let options = may_restore.then(|| options.clone());
         let has_quarantined_engine =
             state.quarantined_bytes.is_some() && set_aside.engines().is_ok_and(|engines| !engines.is_empty());
-        Ok((node, Repairs { set_aside, has_quarantined_engine, options, state: Mutex::<P, _>::new(state) }))
+        Ok((node, Repairs { set_aside, has_quarantined_engine, options, state: Mutex::new(state) }))
     }
 }
 
 /// Quarantines the engine's files and logs this along with the `cause`.
-fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
+fn move_engine(set_aside: &SetAside, cause: impl std::fmt::Display) -> Result<()> {
     let quarantine_dir = set_aside.path();
     logging::error!(
         %cause,
@@ -175,9 +174,9 @@ fn parse_history(text: &str) -> Option<RepairHistory> {
 
 /// Restores the quarantined files if they open and hold data that the node lacks. Returns false if retrying is
 /// pointless.
-pub(super) fn try_restore_quarantined<P: Platform>(
-    dir: &NodeDir<P>,
-    set_aside: &SetAside<P>,
+pub(super) fn try_restore_quarantined(
+    dir: &NodeDir,
+    set_aside: &SetAside,
     options: &Options,
     losses: Losses,
 ) -> Result<bool> {
@@ -199,7 +198,7 @@ pub(super) fn try_restore_quarantined<P: Platform>(
     Ok(true)
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Returns the number of repairs completed since startup.
     pub fn repairs(&self) -> u64 {
         self.repairs.state.lock().count
@@ -208,7 +207,7 @@ impl<P: Platform> Membership<P> {
     /// Returns whether each of this node's groups has a healthy, current replica on a connected peer.
     pub fn has_healthy_peer(&self) -> bool {
         let members = self.links.members();
-        planted!(P::current(), "repair_counts_empty_peer" => {
+        planted!("repair_counts_empty_peer" => {
             return members.others().any(|node| self.state_of(node).is_some_and(|state| state < HealthState::Damaged));
         });
 
@@ -260,7 +259,7 @@ impl<P: Platform> Membership<P> {
     }
 
     fn describe_repair(&self, state: &RepairState) -> &'static str {
-        let is_receiving = state.received_at.is_some_and(|at| P::current().now().since(at) < CHUNK_IDLE_TIMEOUT);
+        let is_receiving = state.received_at.is_some_and(|at| Env::current().now().since(at) < CHUNK_IDLE_TIMEOUT);
         let lacks_source = || !is_receiving && !self.has_healthy_peer();
         let has_quarantined = state.quarantined_bytes.is_some();
 
@@ -289,12 +288,12 @@ impl<P: Platform> Membership<P> {
         let mut repair_run = None;
         loop {
             self.changes.until(|| self.needs_repair() || repair_run.is_some()).await;
-            if let Err(error) = run_blocking::<P, _>(|| self.repair_step(&mut survey, &mut repair_run))
+            if let Err(error) = run_blocking(|| self.repair_step(&mut survey, &mut repair_run))
                 && *error.kind() != ErrorKind::Closed
             {
                 self.links.warn(format!("retrying the repair: {error}"));
             }
-            sleep::<P>(STEP_INTERVAL).await;
+            sleep(STEP_INTERVAL).await;
         }
     }
 
@@ -381,7 +380,7 @@ impl<P: Platform> Membership<P> {
 
     fn record_progress(&self, groups_left: usize) {
         let received = self.node.raft().received_bytes();
-        let now = P::current().now();
+        let now = Env::current().now();
 
         let mut state = self.repairs.state.lock();
         if received > state.received {
@@ -393,7 +392,7 @@ impl<P: Platform> Membership<P> {
 
     /// Restarts the node to restore the quarantined files, if they now open and no peer has better data.
     fn retry_quarantined(&self, repair_run: &mut RepairRun) {
-        let now = P::current().now();
+        let now = Env::current().now();
         let Some(options) = &self.repairs.options else { return };
         if now < repair_run.reopen_at || self.has_healthy_peer() {
             return;
@@ -453,7 +452,7 @@ impl<P: Platform> Membership<P> {
             return;
         }
 
-        state.history.ended_ms = P::current().wall().millis();
+        state.history.ended_ms = Env::current().wall().millis();
         state.count += 1;
         let text = format!("{} {}\n", state.history.relapses, state.history.ended_ms);
         drop(state);
@@ -465,7 +464,7 @@ impl<P: Platform> Membership<P> {
 
     /// Decides whether the corrupt replicas resync, discard their data to make space for a resync, or wait.
     fn next_order(&self, repair_run: &mut RepairRun, has_damaged_files: bool) -> RepairOrder {
-        let now = P::current().now();
+        let now = Env::current().now();
         if self.node.raft().take_lack_of_space() {
             repair_run.is_low_on_space = true;
             repair_run.retries_at = now.after(NO_SPACE_RETRY_DELAY);
@@ -477,7 +476,7 @@ impl<P: Platform> Membership<P> {
         drop(state);
 
         let wants_space = has_damaged_files && (repair_run.is_low_on_space || self.node.raft().is_full());
-        planted!(P::current(), "repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
+        planted!("repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
 
         if now < repair_run.resumes_at {
             return RepairOrder::Wait;

@@ -12,16 +12,15 @@ use super::changes::Unchanged;
 use crate::cluster::frames::format::{FrameKind, PassedClient, Status};
 use crate::cluster::frames::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
-use aidb_engine::env::NodeId;
 use aidb_engine::store::Store;
+use aidb_env::NodeId;
 
 /// A future that resolves to a request's result.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The application running on a node. The defaults suit one that has no clients and stores nothing in the metadata.
-pub trait Service<P: Platform>: Send + Sync {
+pub trait Service: Send + Sync {
     /// Returns the current settings.
     fn settings(&self) -> Arc<dyn NodeSettings>;
 
@@ -70,12 +69,7 @@ pub trait Service<P: Platform>: Send + Sync {
 
     /// Executes a request other than a membership change, if this node leads the meta group. Returns the resulting
     /// metadata revision.
-    fn carry_out<'a>(
-        &'a self,
-        _: RequestKind,
-        _data: &'a [u8],
-        _asked: Instant<P>,
-    ) -> Reply<'a, Result<u64, Unchanged>> {
+    fn carry_out<'a>(&'a self, _: RequestKind, _data: &'a [u8], _asked: Instant) -> Reply<'a, Result<u64, Unchanged>> {
         Box::pin(async { Err(Unchanged::not_understood()) })
     }
 

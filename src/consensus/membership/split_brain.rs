@@ -32,14 +32,13 @@ use super::node_dir::{NodeDir, NodeFile};
 use super::{Failure, Membership, Program};
 use crate::cluster::frames::format::Hello;
 use crate::failure;
-use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
-use aidb_engine::env::{Mutex, NodeId};
+use aidb_env::{Mutex, NodeId};
 
 /// The rival nodes seen since startup.
 #[derive(Default)]
-pub(super) struct Rivals<P: Platform> {
-    seen: Mutex<P, BTreeSet<NodeId>>,
+pub(super) struct Rivals {
+    seen: Mutex<BTreeSet<NodeId>>,
     /// Why this node is stopping.
     pub(super) verdict: OnceLock<String>,
 }
@@ -56,7 +55,7 @@ pub(super) enum Rival {
 /// Suffix after the address in the `RIVAL` file that marks the rival as a successor.
 const RECOVERED: &str = " recovered";
 
-fn split_brain_error<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
+fn split_brain_error(program: Program, dir: &NodeDir, rival: Rival, address: &str) -> Failure {
     let names = program.names();
     let cause = match rival {
         Rival::Original => super::exits::SECOND_CLUSTER.fill(&[&address, &names.dir, &names.seed, &address]),
@@ -75,7 +74,7 @@ fn split_brain_error<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Riv
 }
 
 /// Fails if the node in `dir` previously stopped because of a split brain.
-pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(), Failure> {
+pub(super) fn check(program: Program, dir: &NodeDir) -> Result<(), Failure> {
     let refusal = |text: &str| match text.trim().strip_suffix(RECOVERED) {
         Some(address) => Some(split_brain_error(program, dir, Rival::Successor, address)),
         None => Some(split_brain_error(program, dir, Rival::Original, text.trim())),
@@ -83,7 +82,7 @@ pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(
     dir.read(NodeFile::Rival, refusal)?.map_or(Ok(()), Err)
 }
 
-impl<P: Platform> Membership<P> {
+impl Membership {
     /// Records a connection from the rival at `address`. Returns whether this node must stop.
     pub(super) fn note_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
         let members = self.links.members();
@@ -124,7 +123,7 @@ impl<P: Platform> Membership<P> {
                 Rival::Original => format!("{address}\n"),
                 Rival::Successor => format!("{address}{RECOVERED}\n"),
             };
-            let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Rival, text));
+            let written = run_blocking(|| self.dir.write(NodeFile::Rival, text));
             written.unwrap_or_else(|error| self.links.warn(error));
             self.check_end();
         }

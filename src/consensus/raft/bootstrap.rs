@@ -8,12 +8,12 @@ use super::log::{BASE, LogConfig, NodeLog};
 use super::node::NodeConfig;
 use super::types::{EntryId, ReplicaId};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::log::KeyRing;
+use aidb_env::Env;
 use std::path::Path;
 
 /// Picks a random base entry to represent a new cluster's seed data.
-pub fn first_entry<E: Env>(env: &E) -> EntryId {
+pub fn first_entry(env: &Env) -> EntryId {
     EntryId { index: BASE.index + 1 + (env.rand_u64() >> 32), term: BASE.term }
 }
 
@@ -25,8 +25,8 @@ pub fn first_entry<E: Env>(env: &E) -> EntryId {
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn bootstrap<E: Env>(
-    env: &E,
+pub fn bootstrap(
+    env: &Env,
     dir: &Path,
     config: NodeConfig,
     groups: usize,

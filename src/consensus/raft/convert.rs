@@ -8,7 +8,7 @@ use super::types::{Entry, EntryId, ReplicaId};
 use super::wire::format::{Message, MessageKind};
 use ::bytes::Bytes;
 use ::raft::eraftpb::{self as proto, ConfChangeTransition, ConfChangeType, EntryType, MessageType};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::BTreeSet;
 
 /// Builds the raft-rs metadata for a snapshot taken at entry `id`.

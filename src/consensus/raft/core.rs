@@ -74,9 +74,8 @@ use aidb_engine::base::hash::hash64;
 use aidb_engine::base::sort::SharedSort;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::NodeId;
+use aidb_env::planted;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -104,8 +103,8 @@ pub(super) struct ReplicaConfig {
 }
 
 /// A raft-rs node for one replica, plus the state that its guards need.
-pub(super) struct RaftCore<E: Env> {
-    node: RawNode<RaftStorage<E>>,
+pub(super) struct RaftCore {
+    node: RawNode<RaftStorage>,
     is_preferred: bool,
     seed: u64,
     ticks: u64,
@@ -137,19 +136,19 @@ pub(super) struct RaftCore<E: Env> {
     owes_commit: bool,
     /// The leader announces each commit at once.
     is_prompt: bool,
-    /// The lowest match index that a leader last reported, or `None` if that leader runs an older release.
+    /// The lowest match index that a leader last reported, or `None` if its heartbeat had none.
     reported_match_min: Option<u64>,
     /// The index of the oldest snapshot that a replica is known to be fetching.
     fetched_snapshot: Option<u64>,
     repair: Repair,
 }
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Starts a replica with `log`. The state machine has applied everything up to `applied`.
     ///
     /// # Errors
     /// The state machine has entries that the log lacks.
-    pub(super) fn new(log: GroupLog<E>, replica: ReplicaConfig, applied: u64, seed: u64) -> Result<RaftCore<E>> {
+    pub(super) fn new(log: GroupLog, replica: ReplicaConfig, applied: u64, seed: u64) -> Result<RaftCore> {
         let ReplicaConfig { replica: own, nodes, members, preferred } = replica;
         let base = log.entries().base().index;
         let last = log.entries().last().index;
@@ -192,10 +191,10 @@ impl<E: Env> RaftCore<E> {
         // The replica may have crashed between its first snapshot and the STATE that ends recovery, and may be a voter
         // by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
-        planted!(core.log(), "raft_restored_replica_abstains" => let has_snapshot = false);
+        planted!("raft_restored_replica_abstains" => let has_snapshot = false);
         let may_vote = is_alone || has_snapshot;
-        planted!(core.log(), "raft_empty_replica_votes" => let may_vote = may_vote || core.members().is_empty());
-        planted!(core.log(), "raft_wiped_node_votes" => let may_vote = may_vote || !core.members().is_empty());
+        planted!("raft_empty_replica_votes" => let may_vote = may_vote || core.members().is_empty());
+        planted!("raft_wiped_node_votes" => let may_vote = may_vote || !core.members().is_empty());
         if may_vote {
             core.join();
         }
@@ -281,7 +280,7 @@ impl<E: Env> RaftCore<E> {
         let base = self.node.store().log.entries().base().index;
         let Some(recovering) = &mut self.recovering else { return Ok(()) };
         recovering.record_reply(reply);
-        planted!(self.node.store().log, "raft_past_of_lowest_term" => recovering.keep_lowest_term());
+        planted!("raft_past_of_lowest_term" => recovering.keep_lowest_term());
 
         if recovering.is_first() {
             if let Some((source, index)) = recovering.bootstrap_source(base)?
@@ -437,7 +436,7 @@ impl<E: Env> RaftCore<E> {
     fn step_by(
         &mut self,
         mut message: Message,
-        deliver: impl FnOnce(&mut RawNode<RaftStorage<E>>, ::raft::eraftpb::Message),
+        deliver: impl FnOnce(&mut RawNode<RaftStorage>, ::raft::eraftpb::Message),
     ) -> Result<()> {
         if message.kind == MessageKind::RecoveryRequest {
             self.handle_recovery_request(&message);
@@ -540,7 +539,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns the index of the snapshot that `replica` was offered and has not confirmed yet.
     fn offered(&self, replica: ReplicaId) -> Option<u64> {
-        planted!(self.node.store().log, "raft_snapshot_awaited_for_ever" => return None);
+        planted!("raft_snapshot_awaited_for_ever" => return None);
         if !self.awaits_snapshot(replica) {
             return None;
         }
@@ -563,7 +562,7 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn lead(&self) -> Option<u64> {
         let raft = &self.node.raft;
         let has_applied = raft.apply_to_current_term();
-        planted!(self.node.store().log, "raft_leads_before_applied" => let has_applied = true);
+        planted!("raft_leads_before_applied" => let has_applied = true);
 
         let leads = self.is_leader() && has_applied && self.may_campaign();
         leads.then_some(raft.term)
@@ -646,7 +645,7 @@ impl<E: Env> RaftCore<E> {
 
         match progress.state {
             ProgressState::Replicate => {
-                !knobs::LAG_ENTRIES_MAX.is_exceeded(&CurrentEnv, self.last().saturating_sub(progress.matched))
+                !knobs::LAG_ENTRIES_MAX.is_exceeded(self.last().saturating_sub(progress.matched))
             }
             // After a snapshot, a follower stays in the probe state until there is a new entry.
             _ => progress.matched == self.last(),
@@ -714,7 +713,7 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Returns the log.
-    pub(super) fn log(&mut self) -> &mut GroupLog<E> {
+    pub(super) fn log(&mut self) -> &mut GroupLog {
         &mut self.node.mut_store().log
     }
 

@@ -13,7 +13,6 @@ use super::members::is_change;
 use super::types::{Entry, EntryId};
 use crate::raft::knobs;
 use ::bytes::Bytes;
-use aidb_engine::env::knob::CurrentEnv;
 use aidb_engine::log::Lsn;
 use aidb_engine::log::format::FRAME_BYTES;
 use std::collections::VecDeque;
@@ -63,7 +62,7 @@ impl EntryIndex {
             locations: VecDeque::new(),
             recent: VecDeque::new(),
             cache_bytes: 0,
-            cache_bytes_max: knobs::RECENT_BYTES_MAX.get(&CurrentEnv).min(INITIAL_CACHE_BYTES_MAX),
+            cache_bytes_max: knobs::RECENT_BYTES_MAX.get().min(INITIAL_CACHE_BYTES_MAX),
             changes: VecDeque::new(),
         }
     }
@@ -76,7 +75,7 @@ impl EntryIndex {
 
     /// Sets the entry cache's size limit.
     pub(super) fn limit_recent(&mut self, bytes_max: usize) {
-        self.cache_bytes_max = bytes_max.min(knobs::RECENT_BYTES_MAX.get(&CurrentEnv));
+        self.cache_bytes_max = bytes_max.min(knobs::RECENT_BYTES_MAX.get());
         self.trim_cache();
     }
 
@@ -192,9 +191,7 @@ impl EntryIndex {
     }
 
     fn trim_cache(&mut self) {
-        while knobs::RECENT_BYTES_MAX
-            .record(&CurrentEnv, self.cache_bytes > self.cache_bytes_max && self.recent.len() > 1)
-        {
+        while knobs::RECENT_BYTES_MAX.record(self.cache_bytes > self.cache_bytes_max && self.recent.len() > 1) {
             self.evict_oldest();
         }
     }

@@ -35,11 +35,10 @@ use super::wire::format::{Message, MessageKind};
 use crate::raft::knobs;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Env, Mutex, Net, NodeId};
 use aidb_engine::log::Lsn;
 use aidb_engine::log::notifier::Notifier;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, Net, NodeId, hooks};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -51,14 +50,14 @@ const LOW_SPACE_TICKS: u32 = 50;
 const MATCH_INDEXES_MAX: usize = 32;
 
 /// Group state shared between threads. 0 means none.
-pub(super) struct GroupShared<E: Env> {
+pub(super) struct GroupShared {
     pub(super) id: GroupId,
     /// The local replica's ID.
     replica: AtomicU64,
-    pub(super) env: E,
+    pub(super) env: Env,
     pub(super) machine: Arc<dyn StateMachine>,
-    pub(super) snapshots: Snapshots<E>,
-    pub(super) watch: Arc<Notifier<E>>,
+    pub(super) snapshots: Snapshots,
+    pub(super) watch: Arc<Notifier>,
     pub(super) lead: AtomicU64,
     pub(super) leader: AtomicU64,
     pub(super) term: AtomicU64,
@@ -77,9 +76,9 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) awaits_stalled: AtomicBool,
     /// Each peer's last log index, as known to the leader.
     pub(super) match_indexes: [AtomicU64; MATCH_INDEXES_MAX],
-    pub(super) members: Mutex<E, Members>,
+    pub(super) members: Mutex<Members>,
     /// The last target membership.
-    pub(super) target: Mutex<E, Option<TargetMembership>>,
+    pub(super) target: Mutex<Option<TargetMembership>>,
     /// Sequence numbers of the last target that changed the members, and of the last one that this leader reached.
     pub(super) target_number: AtomicU64,
     pub(super) settled: AtomicU64,
@@ -100,14 +99,14 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) repair: RepairFlags,
 }
 
-impl<E: Env> GroupShared<E> {
+impl GroupShared {
     pub(super) fn new(
-        env: &E,
+        env: &Env,
         machine: Arc<dyn StateMachine>,
-        snapshots: Snapshots<E>,
-        watch: Arc<Notifier<E>>,
-        core: &RaftCore<E>,
-    ) -> GroupShared<E> {
+        snapshots: Snapshots,
+        watch: Arc<Notifier>,
+        core: &RaftCore,
+    ) -> GroupShared {
         GroupShared {
             id: snapshots.group(),
             replica: AtomicU64::new(core.own().0),
@@ -127,8 +126,8 @@ impl<E: Env> GroupShared<E> {
             is_full: AtomicBool::new(false),
             awaits_stalled: AtomicBool::new(false),
             match_indexes: Default::default(),
-            members: Mutex::<E, _>::new(core.members().clone()),
-            target: Mutex::<E, _>::new(None),
+            members: Mutex::new(core.members().clone()),
+            target: Mutex::new(None),
             target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
             has_readers: AtomicBool::new(false),
@@ -174,9 +173,9 @@ impl<E: Env> GroupShared<E> {
 }
 
 /// Group state that is owned by the worker and advanced in each round.
-pub(super) struct GroupDriver<E: Env> {
-    pub(super) group: Arc<GroupShared<E>>,
-    pub(super) core: RaftCore<E>,
+pub(super) struct GroupDriver {
+    pub(super) group: Arc<GroupShared>,
+    pub(super) core: RaftCore,
     pub(super) preferred: NodeId,
     /// The target membership, with its number.
     pub(super) target: Option<(u64, TargetMembership)>,
@@ -210,8 +209,8 @@ pub(super) struct GroupDriver<E: Env> {
     splice: Splice,
 }
 
-impl<E: Env> GroupDriver<E> {
-    pub(super) fn new(group: Arc<GroupShared<E>>, core: RaftCore<E>, preferred: NodeId) -> GroupDriver<E> {
+impl GroupDriver {
+    pub(super) fn new(group: Arc<GroupShared>, core: RaftCore, preferred: NodeId) -> GroupDriver {
         GroupDriver {
             published_change: core.members().changed_at(),
             group,
@@ -244,7 +243,7 @@ impl<E: Env> GroupDriver<E> {
     /// Same as [`RaftCore::new`].
     pub(super) fn renew(&mut self, replica: ReplicaId, frame: &mut Vec<u8>) -> Result<()> {
         let group = self.group.clone();
-        planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
+        planted!("raft_replica_number_reused" => let replica = self.core.own());
 
         // End all work of the current replica.
         self.end();
@@ -260,13 +259,13 @@ impl<E: Env> GroupDriver<E> {
 
         // Publish it to other threads.
         *group.members.lock() = Members::default();
-        group.env.observe(&(group.id, MemberEvent::Renewed(replica)));
+        hooks::observe(&(group.id, MemberEvent::Renewed(replica)));
         group.applied.store(0, Ordering::Relaxed);
         group.is_transferring.store(false, Ordering::Release);
         group.replica.store(replica.0, Ordering::Release);
         self.publish_state();
         group.watch.notify();
-        group.env.reached("raft.replica_renewed");
+        hooks::reached("raft.replica_renewed");
         Ok(())
     }
 
@@ -333,13 +332,13 @@ impl<E: Env> GroupDriver<E> {
             }
         }
 
-        self.group.env.observe(&self.group.id);
+        hooks::observe(&self.group.id);
         self.has_input = true;
         let was_recovering = self.core.is_recovering();
         self.core.step_with_backpressure(message, net)?;
 
         if was_recovering && !self.core.is_recovering() {
-            self.group.env.reached("raft.cluster_found_new");
+            hooks::reached("raft.cluster_found_new");
         }
         Ok(())
     }
@@ -423,7 +422,7 @@ impl<E: Env> GroupDriver<E> {
         let lead = self.core.lead().map(LeaderTerm);
         if self.lead != lead {
             self.change_leadership(lead);
-            self.group.env.observe(&lead);
+            hooks::observe(&lead);
         }
 
         let group = &self.group;
@@ -516,7 +515,7 @@ impl<E: Env> GroupDriver<E> {
         if requests.is_empty() {
             return Ok(());
         }
-        planted!(self.group.env, "raft_read_without_proof" => if !has_proposed {
+        planted!("raft_read_without_proof" => if !has_proposed {
             for (_, answer) in requests {
                 answer(Confirmation::Reached);
             }
@@ -554,7 +553,7 @@ impl<E: Env> GroupDriver<E> {
         self.publish_state();
 
         for (context, index) in read_indexes {
-            self.confirms.record_read_index(&self.group.env, context, index);
+            self.confirms.record_read_index(context, index);
         }
         if let Some((generation, base)) = restored {
             self.switch_to_snapshot(generation, base)?;
@@ -600,8 +599,8 @@ impl<E: Env> GroupDriver<E> {
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
         is_awaited
             || has_change
-            || knobs::BUFFERED_ENTRIES_MAX.is_reached(&CurrentEnv, self.committed.len())
-            || knobs::BUFFERED_BYTES_MAX.is_reached(&CurrentEnv, self.unapplied_bytes())
+            || knobs::BUFFERED_ENTRIES_MAX.is_reached(self.committed.len())
+            || knobs::BUFFERED_BYTES_MAX.is_reached(self.unapplied_bytes())
     }
 
     /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later
@@ -668,7 +667,7 @@ impl<E: Env> GroupDriver<E> {
         let members = self.core.members();
         if members.changed_at() != self.published_change {
             self.published_change = members.changed_at();
-            self.group.env.observe(&(self.group.id, MemberEvent::Applied(members.clone())));
+            hooks::observe(&(self.group.id, MemberEvent::Applied(members.clone())));
             self.group.members.lock().clone_from(members);
             self.group.watch.notify();
         }
@@ -677,8 +676,8 @@ impl<E: Env> GroupDriver<E> {
     /// Answers the confirmation requests whose outcome is now known.
     fn answer_decided(&mut self) {
         let applied = self.core.applied_to();
-        planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
-        planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
+        planted!("raft_reply_with_earlier_entry" => let applied = applied + 1);
+        planted!("raft_reply_before_commit" => let applied = u64::MAX);
 
         // An entry cannot commit after one from a later term, and an idle log may never reach its index again.
         let is_superseded = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;

@@ -1,8 +1,8 @@
-//! The thresholds of Raft that the simulator lowers; see `aidb_engine::env::knob::Knob`.
+//! The thresholds of Raft that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use std::time::Duration;
 
-aidb_engine::declare_knobs! {
+aidb_env::declare_knobs! {
     // Replication
 
     /// Maximum entry bytes per message, unless a single entry is larger.

@@ -28,12 +28,12 @@ use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 use ::bytes::Bytes;
 use aidb_engine::base::coding::get_u64;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::disk::insist;
-use aidb_engine::env::{Env, Mutex};
 use aidb_engine::log::format::FrameKind;
 use aidb_engine::log::read::{ReadAt, SegmentReader};
 use aidb_engine::log::{Append, Appended, KeyRing, Log, LogOptions, Lsn};
-use aidb_engine::planted;
+use aidb_env::disk::insist;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, hooks};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -61,9 +61,9 @@ const OPEN_RETRIES_MAX: u32 = 100;
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The log shared by all groups on a node.
-pub(super) struct NodeLog<E: Env> {
-    env: E,
-    pub(super) log: Log<E>,
+pub(super) struct NodeLog {
+    env: Env,
+    pub(super) log: Log,
     /// For each worker, the earliest log position that its groups still need.
     needed: Vec<AtomicU64>,
     headroom_bytes: usize,
@@ -104,9 +104,9 @@ impl Room {
 }
 
 /// One group's view of the shared log.
-pub(super) struct GroupLog<E: Env> {
-    env: E,
-    log: Log<E>,
+pub(super) struct GroupLog {
+    env: Env,
+    log: Log,
     dir: PathBuf,
     group: GroupId,
     /// Whether the group has a STATE record in the log.
@@ -117,17 +117,17 @@ pub(super) struct GroupLog<E: Env> {
     /// Whether the next STATE record must mark the replica as recovered.
     joins: bool,
     /// Cache of the most recently read segment and frame.
-    reader: Mutex<E, Option<LastRead<E>>>,
+    reader: Mutex<Option<LastRead>>,
 }
 
 /// An open segment and its most recently read frame.
-struct LastRead<E: Env> {
-    reader: Arc<SegmentReader<E>>,
+struct LastRead {
+    reader: Arc<SegmentReader>,
     frame: Lsn,
     payload: Bytes,
 }
 
-impl<E: Env> LastRead<E> {
+impl LastRead {
     /// Returns whether the segment is known to contain the frame at `lsn`.
     fn contains(&self, lsn: Lsn) -> bool {
         self.reader.header().base_lsn <= lsn.0 && self.reader.end_lsn().is_some_and(|end| lsn < end)
@@ -171,10 +171,10 @@ impl LogConfig {
     }
 }
 
-impl<E: Env> NodeLog<E> {
+impl NodeLog {
     /// Opens the log in `dir`, or creates one.
     #[cfg(test)]
-    pub(super) fn open(env: &E, dir: &Path, log_config: LogConfig) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
+    pub(super) fn open(env: &Env, dir: &Path, log_config: LogConfig) -> Result<(NodeLog, Vec<GroupLog>)> {
         NodeLog::open_with(env, dir, log_config, None, None)
     }
 
@@ -184,16 +184,16 @@ impl<E: Env> NodeLog<E> {
     /// Fails if an encryption key is missing, if the log is corrupt or belongs to a different node or group count, or
     /// on an I/O error.
     pub(super) fn open_with(
-        env: &E,
+        env: &Env,
         dir: &Path,
         log_config: LogConfig,
         keys: Option<KeyRing>,
         base: Option<EntryId>,
-    ) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
+    ) -> Result<(NodeLog, Vec<GroupLog>)> {
         // A simulation shrinks the segments, so that a few writes are enough to truncate the log.
-        let segment_bytes = log_config.segment_bytes() / env.limit("raft.segment_divisor", 1);
+        let segment_bytes = log_config.segment_bytes() / hooks::limit("raft.segment_divisor", 1);
         let options = LogOptions { segment_bytes, keys, ..LogOptions::default() };
-        let mut replays = Replays::new(env, &log_config, dir);
+        let mut replays = Replays::new(&log_config, dir);
         let (log, _) = Log::open(env.clone(), dir, options.clone(), &mut |frame| match frame.kind {
             FrameKind::Data => replays.frame(frame.lsn, frame.payload),
             _ => Ok(()),
@@ -209,7 +209,7 @@ impl<E: Env> NodeLog<E> {
                 replayed.unwrap_or_else(|| (log_config.initial_state(group, base), EntryIndex::new(base)));
             GroupLog { has_begun, ..GroupLog::new(env, &log, dir, group, state, entries) }
         };
-        let mut groups: Vec<GroupLog<E>> = replayed.into_iter().enumerate().map(group_log).collect();
+        let mut groups: Vec<GroupLog> = replayed.into_iter().enumerate().map(group_log).collect();
 
         let log = NodeLog {
             env: env.clone(),
@@ -229,7 +229,7 @@ impl<E: Env> NodeLog<E> {
     }
 
     /// Writes a new log's first frame, which holds the initial state of every non-deferred group.
-    fn write_initial_states(&self, groups: &mut [GroupLog<E>]) -> Result<()> {
+    fn write_initial_states(&self, groups: &mut [GroupLog]) -> Result<()> {
         let mut frame = Vec::new();
         for group in groups.iter_mut().filter(|group| group.has_begun) {
             group.stage_base(&mut frame, 0);
@@ -247,7 +247,7 @@ impl<E: Env> NodeLog<E> {
     ///
     /// # Errors
     /// Same as [`write`](Self::write).
-    pub(super) fn begin(&self, worker: usize, group: &mut GroupLog<E>) -> Result<()> {
+    pub(super) fn begin(&self, worker: usize, group: &mut GroupLog) -> Result<()> {
         let mut frame = Vec::new();
         group.stage_base(&mut frame, 0);
         match self.write(&frame) {
@@ -328,21 +328,21 @@ impl<E: Env> NodeLog<E> {
             return Ok(Lsn(0));
         }
         let appended = self.append(frame)?;
-        planted!(self.env, "raft_ack_before_sync" => return Ok(appended.lsn));
+        planted!("raft_ack_before_sync" => return Ok(appended.lsn));
         self.sync(appended)
     }
 
     /// Like [`write`](Self::write), for a frame of [tombstones](GroupLog::successor).
     pub(super) fn write_tombstones(&self, frame: &[u8]) -> Result<Lsn> {
         let appended = self.append(frame)?;
-        planted!(self.env, "raft_tombstone_not_synced" => return Ok(appended.lsn));
+        planted!("raft_tombstone_not_synced" => return Ok(appended.lsn));
         self.sync(appended)
     }
 
     /// Like [`write`](Self::write), for a frame of new bases.
     fn write_bases(&self, frame: &[u8]) -> Result<Lsn> {
         let appended = self.append(frame)?;
-        planted!(self.env, "raft_rewrite_not_synced" => return Ok(appended.lsn));
+        planted!("raft_rewrite_not_synced" => return Ok(appended.lsn));
         self.sync(appended)
     }
 
@@ -364,7 +364,7 @@ impl<E: Env> NodeLog<E> {
         let waited = self.env.now().since(started);
         self.sync_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
 
-        planted!(self.env, "raft_sync_error_ignored" => return Ok(appended.lsn));
+        planted!("raft_sync_error_ignored" => return Ok(appended.lsn));
         synced?;
         Ok(appended.lsn)
     }
@@ -374,7 +374,7 @@ impl<E: Env> NodeLog<E> {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn compact(&self, worker: usize, mut groups: Vec<(&mut GroupLog<E>, u64)>) -> Result<()> {
+    pub(super) fn compact(&self, worker: usize, mut groups: Vec<(&mut GroupLog, u64)>) -> Result<()> {
         groups.retain(|(group, _)| group.has_begun);
         if groups.is_empty() {
             self.needed[worker].store(u64::MAX, Ordering::Release);
@@ -382,7 +382,7 @@ impl<E: Env> NodeLog<E> {
         }
 
         // The first position that any of the groups still needs.
-        let first_kept = |(group, index): &(&mut GroupLog<E>, u64)| {
+        let first_kept = |(group, index): &(&mut GroupLog, u64)| {
             let new_base = group.entries.base().index.max(*index);
             group.location(new_base + 1)
         };
@@ -409,16 +409,16 @@ impl<E: Env> NodeLog<E> {
             Err(error) if error.is_transient() => return Ok(()),
             Err(error) => return Err(error),
         }
-        self.env.reached("raft.log_cut");
+        hooks::reached("raft.log_cut");
         Ok(())
     }
 
     /// Persists each group's state with the given index as its new base. Idle groups are included, because their last
     /// STATE record may be in a segment that is about to be deleted. Changes nothing if the disk is full.
-    fn move_bases(&self, groups: &mut [(&mut GroupLog<E>, u64)]) -> Result<()> {
+    fn move_bases(&self, groups: &mut [(&mut GroupLog, u64)]) -> Result<()> {
         let mut frame = Vec::new();
         for (group, index) in groups.iter_mut() {
-            planted!(self.env, "raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
+            planted!("raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
             group.stage_base(&mut frame, *index);
         }
 
@@ -484,8 +484,8 @@ impl<E: Env> NodeLog<E> {
     }
 }
 
-impl<E: Env> GroupLog<E> {
-    fn new(env: &E, log: &Log<E>, dir: &Path, group: GroupId, state: State, entries: EntryIndex) -> GroupLog<E> {
+impl GroupLog {
+    fn new(env: &Env, log: &Log, dir: &Path, group: GroupId, state: State, entries: EntryIndex) -> GroupLog {
         GroupLog {
             env: env.clone(),
             log: log.clone(),
@@ -496,13 +496,13 @@ impl<E: Env> GroupLog<E> {
             entries,
             staged: None,
             joins: false,
-            reader: Mutex::<E, _>::new(None),
+            reader: Mutex::new(None),
         }
     }
 
     /// Returns the log for an empty `replica` that replaces this one, and adds its tombstone to `frame`. That frame
     /// must be durable before the group writes another and before the old replica's data is dropped.
-    pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
+    pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog {
         assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} cannot follow {:?}", self.state);
 
         let state = State::tombstone(replica, generation);
@@ -519,7 +519,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Takes the log, leaving an empty one in its place.
-    pub(super) fn take(&mut self) -> GroupLog<E> {
+    pub(super) fn take(&mut self) -> GroupLog {
         let no_entries = EntryIndex::new(self.state.base);
         let empty = GroupLog::new(&self.env, &self.log, &self.dir, self.group, self.state, no_entries);
         std::mem::replace(self, empty)
@@ -533,11 +533,6 @@ impl<E: Env> GroupLog<E> {
     /// Returns whether a segment is corrupt. Truncating past it repairs the log.
     pub(super) fn is_damaged(&self) -> bool {
         self.log.damage().is_some()
-    }
-
-    /// Returns whether a planted bug is enabled.
-    pub(super) fn planted(&self, name: &'static str) -> bool {
-        self.env.planted(name)
     }
 
     /// Returns the durable Raft state.
@@ -749,7 +744,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Opens a segment, retrying while file descriptors are exhausted, because no group can progress without it.
-    fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader<E>>> {
+    fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader>> {
         for _ in 0..OPEN_RETRIES_MAX {
             match self.log.open_segment(number) {
                 Err(error) if error.is_out_of_descriptors() => self.env.sleep(OPEN_RETRY_DELAY),
@@ -792,7 +787,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Reads and verifies a frame's payload.
-    fn read_frame(&self, reader: &Arc<SegmentReader<E>>, frame: Lsn) -> Result<Bytes> {
+    fn read_frame(&self, reader: &Arc<SegmentReader>, frame: Lsn) -> Result<Bytes> {
         let end = reader.end_lsn().unwrap_or_else(|| self.log.end());
         let mut frames = reader.frames(frame.0, end.0).probing();
         match frames.advance()? {
@@ -805,7 +800,7 @@ impl<E: Env> GroupLog<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for GroupLog<E> {
+impl std::fmt::Debug for GroupLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "GroupLog({}, {:?}, up to {:?})", self.dir.display(), self.state, self.entries.last())
     }

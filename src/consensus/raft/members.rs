@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn voter_is_replaced_through_joint_consensus() {
-        let successor = ReplicaId::new(aidb_engine::env::NodeId(3), 1);
+        let successor = ReplicaId::new(aidb_env::NodeId(3), 1);
         let target = TargetMembership::from(vec![ReplicaId(1), ReplicaId(2), successor]);
         let initial = Members::initial(3);
         assert_eq!(target.missing(&initial), Some(successor));

@@ -1,6 +1,6 @@
 //! Layer 3: multi-group Raft. Nodes agree on the order of entries in each group and never lose a committed entry.
 //!
-//! Entries are opaque bytes in this layer. A [`StateMachine`] interprets them, and a [`Net`](aidb_engine::env::Net) carries
+//! Entries are opaque bytes in this layer. A [`StateMachine`] interprets them, and a [`Net`](aidb_env::Net) carries
 //! the messages. An entry is applied once it is both committed and locally durable.
 //!
 //! | file | content |
@@ -53,7 +53,7 @@
 //! | [`Node::renew`] | a node that stays drops its replica of one group, or prepares a new one |
 //!
 //! To replace a dead node, set a target that lists a new node in its place, which only needs a majority of voters. The
-//! [`Net`](aidb_engine::env::Net) must reach every node that appears in a target or sends messages.
+//! [`Net`](aidb_env::Net) must reach every node that appears in a target or sends messages.
 //!
 //! **Limits.** Before a group's first membership change, an initial node whose directory was wiped can rejoin once it
 //! has contacted all the others. After that, it must join as a new node. A node restored from a stale copy of its

@@ -46,9 +46,9 @@ use super::types::{GroupId, ReplicaId};
 use super::wire::format::{Message, decode_messages};
 use aidb_engine::base::panics::report_panic;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Env, EnvCondvar, Net, NodeId};
 use aidb_engine::log::KeyRing;
 use aidb_engine::log::notifier::Notifier;
+use aidb_env::{Env, Net, NodeId};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -85,7 +85,7 @@ impl NodeConfig {
 /// A counter replicated across three in-process nodes:
 /// ```
 /// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
-/// use aidb::env::{Net, NodeId, StdEnv};
+/// use aidb::env::{Env, Net, NodeId};
 /// use aidb::raft::{Confirmation, Entry, EntryId, Generation, GroupId, LeaderTerm};
 /// use aidb::raft::{Node, NodeConfig, SnapshotReader, StateMachine};
 /// use std::sync::{Arc, OnceLock, atomic::{AtomicU64, Ordering}, mpsc};
@@ -138,7 +138,7 @@ impl NodeConfig {
 ///
 /// /// An in-process network that delivers messages by calling the receiver.
 /// #[derive(Clone, Default)]
-/// struct Calls(Arc<OnceLock<Vec<Arc<Node<StdEnv>>>>>);
+/// struct Calls(Arc<OnceLock<Vec<Arc<Node>>>>);
 ///
 /// impl Net for Calls {
 ///     fn send(&self, to: NodeId, message: bytes::Bytes) {
@@ -156,7 +156,7 @@ impl NodeConfig {
 ///     let counter = counters[number as usize - 1].clone();
 ///     let path = dir.path().join(number.to_string());
 ///     let config = NodeConfig { number: NodeId(number), nodes: 3, lanes: 1, log_bytes: 1 << 30 };
-///     Node::open(StdEnv, &path, config, Arc::new(net.clone()), vec![counter], 0, None).map(Arc::new)
+///     Node::open(Env::current(), &path, config, Arc::new(net.clone()), vec![counter], 0, None).map(Arc::new)
 /// };
 /// let nodes = vec![open(1)?, open(2)?, open(3)?];
 /// net.0.set(nodes.clone()).unwrap();
@@ -183,17 +183,17 @@ impl NodeConfig {
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Node<E: Env> {
-    env: E,
+pub struct Node {
+    env: Env,
     config: NodeConfig,
     net: Arc<dyn Net>,
-    log: NodeLog<E>,
-    groups: Vec<Arc<GroupShared<E>>>,
+    log: NodeLog,
+    groups: Vec<Arc<GroupShared>>,
     /// Number of trailing groups whose start is deferred.
     later: usize,
-    workers: Vec<Worker<E>>,
-    background: Background<E>,
-    watch: Arc<Notifier<E>>,
+    workers: Vec<Worker>,
+    background: Background,
+    watch: Arc<Notifier>,
     large_entries: LargeEntries,
     /// Disables transfers whose only purpose is to reach the preferred leader.
     keeps_leads: AtomicBool,
@@ -202,7 +202,7 @@ pub struct Node<E: Env> {
     has_ended: AtomicBool,
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Opens or creates a node with its log in `dir` and one group for each of `machines`. The node is inactive until
     /// its first round.
     ///
@@ -216,16 +216,15 @@ impl<E: Env> Node<E> {
     /// # Errors
     /// Fails if the log is corrupt, belongs to another node or lacks entries that a state machine has applied, if an
     /// encryption key is missing, or on an I/O error.
-    #[inline(never)]
     pub fn open(
-        env: E,
+        env: Env,
         dir: &Path,
         config: NodeConfig,
         net: Arc<dyn Net>,
         machines: Vec<Arc<dyn StateMachine>>,
         later: usize,
         keys: Option<KeyRing>,
-    ) -> Result<Node<E>> {
+    ) -> Result<Node> {
         let NodeConfig { number, nodes, .. } = config;
         assert!(nodes == 0 || (1..=nodes).contains(&number.0), "node {number} of {nodes}");
         let group_count = machines.len();
@@ -243,7 +242,7 @@ impl<E: Env> Node<E> {
 
         let watch = Arc::new(Notifier::default());
         let seed = env.rand_u64();
-        let mut drivers: Vec<Vec<GroupDriver<E>>> = (0..workers).map(|_| Vec::new()).collect();
+        let mut drivers: Vec<Vec<GroupDriver>> = (0..workers).map(|_| Vec::new()).collect();
         let mut groups = Vec::new();
         let mut lacking = 0;
         for (index, (machine, group_log)) in machines.into_iter().zip(group_logs).enumerate() {
@@ -299,7 +298,7 @@ impl<E: Env> Node<E> {
     /// Returns whether the log is so new that no node relies on it. Only then may a node return under another
     /// [identity](Self::identity).
     pub fn is_new(&self) -> bool {
-        let is_new = |group: &Arc<GroupShared<E>>| group.is_new.load(Ordering::Acquire);
+        let is_new = |group: &Arc<GroupShared>| group.is_new.load(Ordering::Acquire);
         if self.config.nodes == 0 {
             return self.groups.iter().all(is_new);
         }
@@ -325,7 +324,7 @@ impl<E: Env> Node<E> {
         self.workers.len()
     }
 
-    fn group(&self, group: GroupId) -> &GroupShared<E> {
+    fn group(&self, group: GroupId) -> &GroupShared {
         &self.groups[group.index()]
     }
 
@@ -472,11 +471,11 @@ impl<E: Env> Node<E> {
 
     /// Returns the notifier that fires when [`lead`](Self::lead), [`leader`](Self::leader) or
     /// [`is_transferring`](Self::is_transferring) changes, and when the node stops.
-    pub fn watch(&self) -> &Notifier<E> {
+    pub fn watch(&self) -> &Notifier {
         &self.watch
     }
 
-    fn worker_of(&self, group: GroupId) -> &Worker<E> {
+    fn worker_of(&self, group: GroupId) -> &Worker {
         &self.workers[group.index() % self.workers.len()]
     }
 
@@ -620,13 +619,13 @@ impl<E: Env> Node<E> {
 
 /// Switches `machine` to the generation recorded in `log` and starts raft-rs. `initial_nodes` is the cluster's initial
 /// size.
-fn start_replica<E: Env>(
+fn start_replica(
     machine: &dyn StateMachine,
-    mut log: GroupLog<E>,
+    mut log: GroupLog,
     initial_nodes: u64,
     preferred: NodeId,
     seed: u64,
-) -> Result<RaftCore<E>> {
+) -> Result<RaftCore> {
     if !log.has_begun() {
         log.set_generation(machine.new_life());
     }
@@ -651,7 +650,7 @@ pub(super) fn warn_unless_fatal(error: Error, what: &str) -> Result<()> {
     Ok(())
 }
 
-impl<E: Env> std::fmt::Debug for Node<E> {
+impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Node {} of {} groups", self.number(), self.groups.len())
     }

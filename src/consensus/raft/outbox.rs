@@ -6,8 +6,7 @@ use super::types::GroupId;
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::raft::knobs;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Net, NodeId};
+use aidb_env::{Net, NodeId};
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,
@@ -37,7 +36,7 @@ impl Outbox<'_> {
         }
 
         let joined = &mut batch.ordinary;
-        if knobs::BATCH_BYTES.is_reached(&CurrentEnv, joined.len()) {
+        if knobs::BATCH_BYTES.is_reached(joined.len()) {
             self.net.send(to, std::mem::take(joined).into());
         }
         put_message(joined, group, message);

@@ -9,7 +9,6 @@
 //! switch threads between bare atomics. `a_transfer_waits_for_pinned_work` covers one order.
 
 use crate::raft::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -32,8 +31,7 @@ impl Pins {
 
     /// Returns whether a transfer that has waited for `ticks` may proceed.
     pub(super) fn allow_transfer(&self, ticks: u32) -> bool {
-        self.is_empty()
-            || self.is_wait_limited.load(Ordering::Relaxed) && knobs::PIN_WAIT_TICKS_MAX.is_reached(&CurrentEnv, ticks)
+        self.is_empty() || self.is_wait_limited.load(Ordering::Relaxed) && knobs::PIN_WAIT_TICKS_MAX.is_reached(ticks)
     }
 
     pub(super) fn is_empty(&self) -> bool {

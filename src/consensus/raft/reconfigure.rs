@@ -15,11 +15,10 @@ use super::group::GroupDriver;
 use super::members::{MemberChange, TargetMembership};
 use super::types::ReplicaId;
 use aidb_engine::base::logging;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 
-impl<E: Env> GroupDriver<E> {
+impl GroupDriver {
     /// Sets the target membership and its sequence number. Its first voter becomes the preferred leader.
     pub(super) fn set_target(&mut self, number: u64, target: TargetMembership) {
         if let Some(first) = target.voters.first() {
@@ -75,7 +74,7 @@ impl<E: Env> GroupDriver<E> {
 
         let has_data = |replica: &ReplicaId| members.votes(*replica) || core.is_close(*replica);
         let all_have_data = target.voters.iter().all(has_data);
-        planted!(self.group.env, "raft_learner_promoted_early" => let all_have_data = true);
+        planted!("raft_learner_promoted_early" => let all_have_data = true);
         if !all_have_data || !core.has_active_majority(&target.voters) {
             return None;
         }

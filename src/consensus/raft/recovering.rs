@@ -31,7 +31,7 @@ use ::bytes::Bytes;
 use aidb_engine::base::coding::put_u64;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 /// Collects the peers' terms to determine when a replica with an empty log may safely participate.
 #[derive(Debug)]

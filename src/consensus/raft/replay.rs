@@ -9,14 +9,13 @@ use super::format::{self, Record, State};
 use super::log::LogConfig;
 use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, NodeId};
 use aidb_engine::log::Lsn;
-use aidb_engine::planted;
+use aidb_env::NodeId;
+use aidb_env::planted;
 use std::path::Path;
 
 /// Replay state for all groups on a node.
-pub(super) struct Replays<'a, E: Env> {
-    env: &'a E,
+pub(super) struct Replays<'a> {
     node: NodeId,
     dir: &'a Path,
     groups: Vec<Replay>,
@@ -36,10 +35,10 @@ struct Replay {
     has_later_snapshot: bool,
 }
 
-impl<'a, E: Env> Replays<'a, E> {
-    pub(super) fn new(env: &'a E, log_config: &LogConfig, dir: &'a Path) -> Replays<'a, E> {
+impl<'a> Replays<'a> {
+    pub(super) fn new(log_config: &LogConfig, dir: &'a Path) -> Replays<'a> {
         let groups = (0..log_config.groups).map(|_| Replay::default()).collect();
-        Replays { env, node: log_config.replica.node(), dir, groups, later: log_config.later }
+        Replays { node: log_config.replica.node(), dir, groups, later: log_config.later }
     }
 
     /// Replays the records of the frame at `lsn`.
@@ -70,7 +69,7 @@ impl<'a, E: Env> Replays<'a, E> {
 
                     // The record replaces all entries after `before`.
                     let kept = before.index;
-                    planted!(self.env, "raft_replaced_suffix_kept" => let kept = log.last().index);
+                    planted!("raft_replaced_suffix_kept" => let kept = log.last().index);
                     log.truncate_from(kept + 1);
 
                     for (index, (term, range)) in (before.index + 1..).zip(entries) {

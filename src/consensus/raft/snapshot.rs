@@ -41,8 +41,8 @@ use crate::raft::knobs;
 use ::bytes::Bytes;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Env, Mono, Mutex, Net};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex, Net, hooks};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -53,15 +53,15 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const UNREQUESTED: u64 = 1;
 
 /// A group's incoming and outgoing snapshot transfers.
-pub(super) struct Snapshots<E: Env> {
-    env: E,
+pub(super) struct Snapshots {
+    env: Env,
     group: GroupId,
     net: Arc<dyn Net>,
     machine: Arc<dyn StateMachine>,
     /// The snapshots on offer, by receiver and index. A receiver has at most one that is no orphan.
-    outgoing: Mutex<E, SortedMap<(ReplicaId, u64), OutgoingSnapshot>>,
-    incoming: Mutex<E, Option<IncomingSnapshot>>,
-    anchored: Mutex<E, Option<AnchorSnapshot>>,
+    outgoing: Mutex<SortedMap<(ReplicaId, u64), OutgoingSnapshot>>,
+    incoming: Mutex<Option<IncomingSnapshot>>,
+    anchored: Mutex<Option<AnchorSnapshot>>,
     /// Set if chunks may be sent ahead of their requests.
     pub(super) window: OnceLock<WindowConfig>,
     /// The index of the last snapshot that was installed.
@@ -128,16 +128,16 @@ fn probe_reply(probe: &Message, number: u64) -> Message {
     Message { refuses: true, refusal_hint: number, ..chunk_for(probe, Bytes::new()) }
 }
 
-impl<E: Env> Snapshots<E> {
-    pub(super) fn new(env: E, group: GroupId, net: Arc<dyn Net>, machine: Arc<dyn StateMachine>) -> Snapshots<E> {
+impl Snapshots {
+    pub(super) fn new(env: Env, group: GroupId, net: Arc<dyn Net>, machine: Arc<dyn StateMachine>) -> Snapshots {
         Snapshots {
             env,
             group,
             net,
             machine,
-            outgoing: Mutex::<E, _>::new(SortedMap::new()),
-            incoming: Mutex::<E, _>::new(None),
-            anchored: Mutex::<E, _>::new(None),
+            outgoing: Mutex::new(SortedMap::new()),
+            incoming: Mutex::new(None),
+            anchored: Mutex::new(None),
             window: OnceLock::new(),
             installed_index: AtomicU64::new(0),
             oldest_taken_at: AtomicU64::new(u64::MAX),
@@ -187,7 +187,7 @@ impl<E: Env> Snapshots<E> {
         offers.insert((offer.receiver(), offer.index), outgoing);
         drop(offers);
 
-        self.env.reached("raft.snapshot_offered");
+        hooks::reached("raft.snapshot_offered");
         self.send_urgent(offer);
     }
 
@@ -208,13 +208,13 @@ impl<E: Env> Snapshots<E> {
             if outgoing.is_orphan {
                 return !is_expired && self.is_recent(outgoing.last_contact);
             }
-            if is_expired || knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(&self.env, now.since(outgoing.last_contact)) {
+            if is_expired || knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(now.since(outgoing.last_contact)) {
                 timed_out.push(*replica);
                 return false;
             }
 
             let last_activity = outgoing.offered_at.max(outgoing.last_contact);
-            if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(&self.env, now.since(last_activity)) {
+            if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(now.since(last_activity)) {
                 outgoing.offered_at = now;
                 if outgoing.offer.snapshot_min != 0 {
                     outgoing.offer.snapshot_min = first_index;
@@ -291,12 +291,12 @@ impl<E: Env> Snapshots<E> {
         }
 
         let now = self.env.now();
-        if knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(&self.env, now.since(current.last_contact)) {
+        if knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(now.since(current.last_contact)) {
             let generation = current.generation;
             *incoming = None;
             self.forget(generation);
-        } else if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(&self.env, now.since(current.requested_at)) {
-            planted!(self.env, "raft_chunk_resent_early" => return self.request_chunk(current));
+        } else if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(now.since(current.requested_at)) {
+            planted!("raft_chunk_resent_early" => return self.request_chunk(current));
             self.fetch(current, current.request_number);
         }
     }
@@ -330,13 +330,13 @@ impl<E: Env> Snapshots<E> {
         }
 
         // Each snapshot gets a fresh generation so that it inherits no keys from another.
-        planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
+        planted!("raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
             older.offer = offer;
             older.next = Bytes::new();
             return self.request_chunk(older);
         });
         if let Some(older) = incoming.take() {
-            self.env.reached("raft.snapshot_given_up");
+            hooks::reached("raft.snapshot_given_up");
             self.forget(older.generation);
         }
 
@@ -384,7 +384,7 @@ impl<E: Env> Snapshots<E> {
             }
             return;
         }
-        planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
+        planted!("raft_snapshot_beside_index" => let data = self.machine.hold());
 
         // The Raft worker must not wait for the reads, so the window is used outside the lock.
         let outgoing = |update: &mut dyn FnMut(&mut ChunkWindow)| {
@@ -457,7 +457,7 @@ impl<E: Env> Snapshots<E> {
             return Ok(());
         }
         if current.request_number == UNREQUESTED {
-            // This is a late duplicate, or an older leader's answer to a probe.
+            // This is a late duplicate.
             self.request_chunk(current);
             return Ok(());
         }
@@ -471,11 +471,11 @@ impl<E: Env> Snapshots<E> {
 
         match stored {
             Ok(None) => {
-                self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
+                hooks::observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
                 current.is_complete = true;
             }
             Ok(Some(next)) => {
-                self.env.reached("raft.snapshot_part_stored");
+                hooks::reached("raft.snapshot_part_stored");
                 current.next = next;
                 self.request_chunk(current);
             }
@@ -497,20 +497,20 @@ impl<E: Env> Snapshots<E> {
         incoming.bytes += payload.len() as u64;
         self.received_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
         if let Some(next) = self.machine.restore(incoming.generation, payload)? {
-            planted!(self.env, "raft_life_named_early" => return Ok(None));
+            planted!("raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }
 
         // The log will record this generation as the state at the offered entry.
         let found = self.machine.applied(incoming.generation)?;
         let offered = EntryId { index: incoming.offer.index, term: incoming.offer.log_term };
-        planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
+        planted!("raft_snapshot_beside_index" => let found = offered);
         if found != offered {
             let what = format_args!("the snapshot was offered at {offered:?}, but its data is at {found:?}");
             return Err(Error::invalid_argument(what));
         }
 
-        self.env.reached("raft.snapshot_taken");
+        hooks::reached("raft.snapshot_taken");
         Ok(None)
     }
 }

@@ -5,25 +5,25 @@ use super::log::{BASE, GroupLog, LogConfig, NodeLog};
 use super::members::without_change;
 use super::types::{Entry, EntryId, Generation, ReplicaId};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::log::format::FrameKind;
 use aidb_engine::log::{KeyRing, Log, LogOptions};
+use aidb_env::Env;
 use std::path::Path;
 
 /// A stopped node's Raft log.
-pub struct StoppedLog<E: Env> {
-    groups: Vec<StoppedGroup<E>>,
+pub struct StoppedLog {
+    groups: Vec<StoppedGroup>,
 }
 
 /// One group's part of a [`StoppedLog`].
-pub struct StoppedGroup<E: Env>(GroupLog<E>);
+pub struct StoppedGroup(GroupLog);
 
-impl<E: Env> StoppedLog<E> {
+impl StoppedLog {
     /// Opens the log in `dir`, whichever node it belongs to. A torn tail is truncated, as it would be at startup.
     ///
     /// # Errors
     /// Fails if the log is missing or corrupt.
-    pub fn open(env: &E, dir: &Path) -> Result<StoppedLog<E>> {
+    pub fn open(env: &Env, dir: &Path) -> Result<StoppedLog> {
         StoppedLog::open_encrypted(env, dir, None)
     }
 
@@ -31,7 +31,7 @@ impl<E: Env> StoppedLog<E> {
     ///
     /// # Errors
     /// Same as [`open`](Self::open). Also fails if an encryption key is missing.
-    pub fn open_encrypted(env: &E, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog<E>> {
+    pub fn open_encrypted(env: &Env, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog> {
         // Read the log twice, because replaying it requires knowing the node ID and group count.
         let mut replica = None;
         let mut groups = 0;
@@ -61,7 +61,7 @@ impl<E: Env> StoppedLog<E> {
     }
 
     /// Returns the log of each group.
-    pub fn groups(&self) -> &[StoppedGroup<E>] {
+    pub fn groups(&self) -> &[StoppedGroup] {
         &self.groups
     }
 
@@ -71,7 +71,7 @@ impl<E: Env> StoppedLog<E> {
     }
 }
 
-impl<E: Env> StoppedGroup<E> {
+impl StoppedGroup {
     /// Returns the data generation that this log applies to.
     pub fn generation(&self) -> Generation {
         self.0.generation()

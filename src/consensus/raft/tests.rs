@@ -14,8 +14,9 @@ use super::wire::format::{Message, MessageKind, put_message};
 use ::bytes::Bytes;
 use aidb_engine::base::hash::scatter;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Net, NodeId};
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::testing::{plant, record_marks, was_reached};
+use aidb_env::{Net, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -254,7 +255,7 @@ struct Cluster {
     disks: Vec<[Disk; GROUPS]>,
     /// Whether each node has an injected disk fault.
     faulty: Vec<bool>,
-    nodes: Vec<(Node<TestEnv>, [Arc<Numbers>; GROUPS])>,
+    nodes: Vec<(Node, [Arc<Numbers>; GROUPS])>,
     next: u64,
     confirmed: [Arc<Mutex<BTreeSet<u64>>>; GROUPS],
     stale: Arc<Mutex<Vec<String>>>,
@@ -266,7 +267,6 @@ struct Cluster {
     is_slow: bool,
     /// Whether to stop issuing requests.
     is_quiet: bool,
-    bug: Option<&'static str>,
     disks_lost: usize,
     /// Membership change state, if this run makes such changes.
     changes: Option<changes::Changes>,
@@ -274,12 +274,9 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64, bug: Option<&'static str>) -> Cluster {
-        let envs: Vec<_> = (0..3).map(|_| TestEnv::below()).collect();
-        for env in &envs {
-            if let Some(bug) = &bug {
-                env.plant(bug);
-            }
-        }
+        let envs: Vec<_> = (0..3).map(|_| TestEnv::default()).collect();
+        plant(bug.unwrap_or_default());
+        record_marks();
 
         let mut cluster = Cluster {
             dice: Dice(scatter(seed)),
@@ -296,7 +293,6 @@ impl Cluster {
             isolated: None,
             is_slow: false,
             is_quiet: false,
-            bug,
             disks_lost: 0,
             changes: None,
         };
@@ -304,7 +300,7 @@ impl Cluster {
         cluster
     }
 
-    fn open(&self, number: u64) -> (Node<TestEnv>, [Arc<Numbers>; GROUPS]) {
+    fn open(&self, number: u64) -> (Node, [Arc<Numbers>; GROUPS]) {
         let numbers = std::array::from_fn(|group| {
             let history = self.history[group].clone();
             let disk = self.disks[number as usize - 1][group].clone();
@@ -315,7 +311,7 @@ impl Cluster {
         let nodes = if number > 3 { 0 } else { 3 };
         let member = NodeConfig { number: NodeId(number), nodes, lanes: 2, log_bytes: LOG_BYTES };
         let machines = numbers.iter().map(|numbers: &Arc<Numbers>| numbers.clone() as Arc<dyn StateMachine>);
-        let node = Node::open(env, Path::new("raft"), member, net, machines.collect(), 0, None).unwrap();
+        let node = Node::open(env.env(), Path::new("raft"), member, net, machines.collect(), 0, None).unwrap();
         assert!(!node.lacks_data(), "the log was cut too far");
         (node, numbers)
     }
@@ -407,10 +403,7 @@ impl Cluster {
     fn lose_disk(&mut self, at: usize) {
         let mut others = self.nodes.iter().enumerate().filter(|(position, _)| *position != at);
         if !self.has_changed() && others.all(|(_, (node, _))| !node.is_new()) {
-            self.envs[at] = TestEnv::below();
-            if let Some(bug) = &self.bug {
-                self.envs[at].plant(bug);
-            }
+            self.envs[at] = TestEnv::default();
             self.disks[at] = Default::default();
             self.faulty[at] = false;
             self.nodes[at] = self.open(at as u64 + 1);
@@ -474,7 +467,7 @@ impl Cluster {
 
         self.is_quiet = true;
         let positions = |cluster: &Cluster| {
-            let of = |node: &Node<TestEnv>| [0, 1].map(|position| node.progress(GroupId::at(position)));
+            let of = |node: &Node| [0, 1].map(|position| node.progress(GroupId::at(position)));
             cluster.target_nodes().map(|(node, _)| of(node)).collect::<BTreeSet<_>>()
         };
         while positions(&self).len() > 1 || !self.is_settled() || self.target_nodes().any(|(node, _)| node.is_new()) {
@@ -494,7 +487,7 @@ impl Cluster {
         }
 
         assert!(self.stale.lock().is_empty(), "{:?}", self.stale.lock());
-        let copied = self.envs.iter().any(|env| env.was_reached("raft.snapshot_taken"));
+        let copied = was_reached("raft.snapshot_taken");
         (before.iter().sum(), copied, self.disks_lost)
     }
 }
@@ -547,7 +540,7 @@ impl Cluster {
     /// Returns the leader of each group.
     fn leaders(&self) -> [Option<u64>; GROUPS] {
         std::array::from_fn(|position| {
-            let leads = |(node, _): &&(Node<TestEnv>, _)| node.lead(GroupId::at(position)).is_some();
+            let leads = |(node, _): &&(Node, _)| node.lead(GroupId::at(position)).is_some();
             self.nodes.iter().find(leads).map(|(node, _)| node.number().0)
         })
     }

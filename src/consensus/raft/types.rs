@@ -1,7 +1,7 @@
 //! Basic Raft types: entries, log positions and durable state.
 
 use ::bytes::Bytes;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 /// Identifies a Raft group, a set of replicas on different nodes that share one log. Numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,6 @@
 //! final name is always complete.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +23,13 @@ use super::{Revision, Scan, View};
 use crate::cluster::{Bootstrap, Stopped, TYPED_MAPS_KEY};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
 use aidb_engine::lsm::db_iter::bounds::Bounds;
 use aidb_engine::lsm::identity::record_rollback;
-use aidb_engine::lsm::{Durability, Engine, Entry, Options, ReadOnly, WriteBatch};
+use aidb_engine::lsm::{DB, Durability, Entry, Options, ReadOnly, WriteBatch};
 use aidb_engine::store::{MemoryStore, Store};
 use aidb_engine::typed::external::ExternalRecord;
+use aidb_env::{DirEntry, Disk, Env, Mono, NodeId, OpenMode};
 
 /// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
@@ -45,7 +43,7 @@ fn copy(
     let mut batch = WriteBatch::new();
     for entry in entries {
         add(&mut batch, entry?)?;
-        if knobs::BACKUP_BATCH_BYTES.is_reached(&CurrentEnv, batch.bytes()) {
+        if knobs::BACKUP_BATCH_BYTES.is_reached(batch.bytes()) {
             write(std::mem::take(&mut batch))?;
         }
     }
@@ -53,14 +51,14 @@ fn copy(
 }
 
 /// Returns the temporary directory that is renamed to `dir` when complete.
-fn partial_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
+fn partial_dir(dir: &Path) -> NodeDir {
     let mut name = dir.as_os_str().to_owned();
     name.push(".partial");
     NodeDir::new(name)
 }
 
 /// Returns whether `dir` contains a file at any depth. Ignores lock files, which a failed attempt leaves behind.
-fn has_files(disk: &impl Disk, dir: &Path) -> bool {
+fn has_files(disk: &dyn Disk, dir: &Path) -> bool {
     let Ok(entries) = disk.list(dir) else { return false };
     let is_or_has_file =
         |entry: &DirEntry| if entry.is_dir { has_files(disk, &dir.join(&entry.name)) } else { entry.name != "LOCK" };
@@ -68,9 +66,9 @@ fn has_files(disk: &impl Disk, dir: &Path) -> bool {
 }
 
 /// Runs `fill` on an empty sibling directory and renames it to `dir`. The files are removed on error.
-fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let env = P::current();
-    let partial = partial_dir::<P>(dir);
+fn create(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let env = Env::current();
+    let partial = partial_dir(dir);
     if let Err(error) = fill(&partial.0) {
         // Ignore the result: the first error names the cause.
         let _ = partial.clear(&[]);
@@ -83,7 +81,7 @@ fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Re
 }
 
 /// Converts a view's deadlines to TTLs, which the backup's engine measures with the local clock.
-struct TtlConverter<P: Platform> {
+struct TtlConverter {
     store: Arc<dyn Store>,
     has_leases: bool,
     /// Cluster time and monotonic time at the start of the backup.
@@ -91,13 +89,13 @@ struct TtlConverter<P: Platform> {
     started_at: Mono,
     /// How far the local clock lags behind the cluster's median clock.
     lag: Duration,
-    env: P,
+    env: Env,
 }
 
-impl<P: Platform> TtlConverter<P> {
+impl TtlConverter {
     /// `median_ms` is the median of the nodes' clocks, if it includes any peer's.
-    fn of(view: &View, median_ms: Option<u64>) -> Result<TtlConverter<P>> {
-        let env = P::current();
+    fn of(view: &View, median_ms: Option<u64>) -> Result<TtlConverter> {
+        let env = Env::current();
         let store = view.store.clone()?;
         let wall_ms = env.wall().millis();
         let median_ms = median_ms.unwrap_or(wall_ms);
@@ -132,15 +130,15 @@ impl<P: Platform> TtlConverter<P> {
 }
 
 /// Writes a view as a database in the new directory `dir`. `median_ms` is as for [`TtlConverter::of`].
-pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
-    let env = P::current();
-    let remaining = TtlConverter::<P>::of(view, median_ms)?;
+pub(crate) fn write(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
+    let env = Env::current();
+    let remaining = TtlConverter::of(view, median_ms)?;
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Error::invalid_argument(format_args!("{} is not empty: specify a new directory", dir.display())));
     }
 
-    let partial = partial_dir::<P>(&dir);
+    let partial = partial_dir(&dir);
     if has_files(env.disk(), &partial.0) {
         let message = format!(
             "{partial} contains files, possibly from a running or interrupted backup: remove it, or specify \
@@ -149,10 +147,10 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         return Err(Error::invalid_argument(message));
     }
 
-    create::<P>(&dir, |partial| {
+    create(&dir, |partial| {
         // Like any backup, this one has full WAL frames.
         let unsynced = Options { durability: Durability::Buffered, keeps_wal_layout: true, ..backup_options(options) };
-        let engine = Engine::open_in(env, partial, unsynced)?;
+        let engine = DB::open_in(env, partial, unsynced)?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
             match remaining.key_ttl(&key)? {
                 Some(ttl) => batch.put_with_ttl(key, value, ttl),
@@ -165,12 +163,12 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         engine.flush()?;
         engine.close()?;
         record_rollback(engine.env(), partial)?;
-        save_marks::<P>(view, partial)
+        save_marks(view, partial)
     })
 }
 
 /// Copies each typed map to a local map of `engine`.
-fn write_maps<P: Platform>(engine: &Engine<P>, remaining: &TtlConverter<P>) -> Result<()> {
+fn write_maps(engine: &DB, remaining: &TtlConverter) -> Result<()> {
     let store = &*remaining.store;
     if !has_maps(store)? {
         return Ok(());
@@ -202,9 +200,9 @@ fn backup_options(options: &Options) -> Options {
 }
 
 /// Creates the first node's directory for a cluster of `nodes` nodes, seeded from `backup`.
-pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
+pub(crate) fn found(shared: &Shared, backup: &Path, nodes: usize) -> Result<()> {
     let options = Options { merge_operator: shared.options.merge_operator.clone(), ..backup_options(&shared.options) };
-    let source = Engine::open_read_only_in(P::current(), backup, options)?;
+    let source = DB::open_read_only_in(Env::current(), backup, options)?;
     let mut maps = Vec::new();
     for name in source.keyspaces() {
         maps.extend(ExternalRecord::of_local(&source, &name)?.map(|record| (name, record)));
@@ -214,10 +212,10 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     }
 
     // The partial directory is inside the node's own, so it can only hold leftovers from an earlier start.
-    let dir = node_dir::<P>(&shared.dir).0;
-    partial_dir::<P>(&dir).clear(&[])?;
-    create::<P>(&dir, |partial| {
-        let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), GROUPS)?;
+    let dir = node_dir(&shared.dir).0;
+    partial_dir(&dir).clear(&[])?;
+    create(&dir, |partial| {
+        let bootstrap = Bootstrap::begin(Env::current(), partial, shared.options.clone(), GROUPS)?;
         let store = bootstrap.store(GROUP);
         restore_rows(&source, USER_KEYS.0, &*store)?;
         for (name, record) in &maps {
@@ -228,7 +226,7 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
             store.write(&mut batch)?;
             restore_rows(&source.keyspace(name)?, &row_prefix(name), &*store)?;
         }
-        let first_index = continue_after_restore::<P>(&*store, backup)?;
+        let first_index = continue_after_restore(&*store, backup)?;
         let log_bytes = shared.cluster.log_bytes;
         bootstrap
             .finish_at(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes }, Some(first_index))
@@ -236,7 +234,7 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 }
 
 /// Copies the entries of a keyspace to the store keys that start with `prefix`.
-fn restore_rows<P: Platform>(rows: &ReadOnly<P>, prefix: &[u8], store: &dyn Store) -> Result<()> {
+fn restore_rows(rows: &ReadOnly, prefix: &[u8], store: &dyn Store) -> Result<()> {
     let add = |batch: &mut WriteBatch, Entry { key, value }| {
         check_size(key.len() + value.len())?;
         let deadline_us = rows.expiry(&key)?;
@@ -261,13 +259,13 @@ fn restore_rows<P: Platform>(rows: &ReadOnly<P>, prefix: &[u8], store: &dyn Stor
 /// Fails if a node is running, is corrupt or belongs to another cluster, if no node has the data, if `backup` or its
 /// `.partial` is not empty, or on an I/O error.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
-    let nodes = nodes.into_iter().map(|dir| (StdEnv, dir.as_ref().to_owned()));
-    read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, None, backup.as_ref(), &options))
+    let nodes = nodes.into_iter().map(|dir| (Env::current(), dir.as_ref().to_owned()));
+    read_stopped(nodes, options.clone(), |view| write(&view, None, backup.as_ref(), &options))
 }
 
 /// Calls `read` with the most recent data found among the stopped nodes.
-fn read_stopped<P: Platform, T>(
-    nodes: impl Iterator<Item = (P, PathBuf)>,
+fn read_stopped<T>(
+    nodes: impl Iterator<Item = (Env, PathBuf)>,
     options: Options,
     read: impl FnOnce(View) -> Result<T>,
 ) -> Result<T> {
@@ -277,7 +275,7 @@ fn read_stopped<P: Platform, T>(
         if !has_node(&env, &dir) {
             return Err(Error::not_found(format_args!("{} is not a node's data directory", dir.display())));
         }
-        stopped.push(Stopped::open(&env, &node_dir::<P>(&dir).0, options.clone())?);
+        stopped.push(Stopped::open(&env, &node_dir(&dir).0, options.clone())?);
     }
 
     let Some((store, index)) = Stopped::latest_store(&stopped, GROUP)? else {
@@ -291,17 +289,17 @@ fn read_stopped<P: Platform, T>(
     Ok(outcome)
 }
 
-fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
-    env.disk().open(&node_dir::<P>(dir).path(NodeFile::Engine), OpenMode::Read).is_ok()
+fn has_node(env: &Env, dir: &Path) -> bool {
+    env.disk().open(&node_dir(dir).path(NodeFile::Engine), OpenMode::Read).is_ok()
 }
 
 /// Loads the map into memory from the stopped nodes in `dir` on `machines`, reading it the same way as [`rescue`]. Used
 /// by the simulator.
-pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
-    let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
+pub fn load_stopped(machines: &[Env], dir: &Path, options: Options) -> Result<View> {
+    let nodes = machines.iter().filter(|env| has_node(env, dir)).map(|env| (env.clone(), dir.to_owned()));
     read_stopped(nodes, options, |View { store, revision, maps }| {
         let store = store?;
-        let memory = MemoryStore::<P>::new();
+        let memory = MemoryStore::new();
         let mut batch = WriteBatch::new();
 
         // This range spans all of the map's key prefixes.

@@ -16,7 +16,7 @@ use crate::membership::addresses::NodeAddresses;
 use crate::membership::node_list::NodeList;
 use crate::membership::{Failure, NodeSettings, Program};
 use aidb_engine::base::Result;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 pub(crate) type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
 type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;

@@ -1,8 +1,8 @@
-//! The thresholds of `Replicated` that the simulator lowers; see `aidb_engine::env::knob::Knob`.
+//! The thresholds of `Replicated` that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use std::time::Duration;
 
-aidb_engine::declare_knobs! {
+aidb_env::declare_knobs! {
     // Calls
 
     /// Maximum size of an attempt, unless its first call is larger.

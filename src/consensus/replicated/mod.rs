@@ -69,8 +69,6 @@ pub use watch::cache::{Cache, Cached};
 pub use watch::stream::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
-pub use crate::runtime::Platform;
-#[doc(inline)]
 pub use aidb_engine::base::health::{HealthState, NodeHealth};
 
 use std::fmt;
@@ -82,8 +80,8 @@ use crate::membership::node_dir::NodeFile;
 use crate::runtime::Runtime;
 use aidb_engine::base::panics::while_dropping;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{EnvJoin, StdEnv};
 use aidb_engine::lsm::{Options, Value, WriteBatch};
+use aidb_env::{Env, JoinHandle, threads};
 use node::{check_presence, node_dir, node_options};
 use supervisor::{Shared, supervise};
 
@@ -111,10 +109,10 @@ use supervisor::{Shared, supervise};
 /// deleting old keys does not help, either free that much space or delete recently written keys too, which makes the
 /// flush smaller. If the disk is smaller than two log segments, new writes can keep it full, so you may need to repeat
 /// a delete.
-pub struct Replicated<P: Platform = StdEnv> {
-    calls: AsyncReplicated<P>,
+pub struct Replicated {
+    calls: AsyncReplicated,
     /// The network thread and its result.
-    running: Option<(P::Join, Call<(), P>)>,
+    running: Option<(JoinHandle, Call<()>)>,
 }
 
 impl Replicated {
@@ -128,13 +126,7 @@ impl Replicated {
     /// Fails if a setting is invalid, the port or directory is in use, the directory is corrupt or holds other data, or
     /// the cluster does not admit the node within 30 seconds.
     pub fn open(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
-        Replicated::open_path(dir.as_ref(), cluster, options)
-    }
-
-    /// Not generic, so that the node is compiled once in this crate instead of in every application.
-    #[inline(never)]
-    fn open_path(dir: &Path, cluster: Cluster, options: Options) -> Result<Replicated> {
-        Replicated::open_in(StdEnv, dir, cluster, options)
+        Replicated::open_in(Env::current(), dir, cluster, options)
     }
 
     /// Bootstraps a single-node cluster in `dir`, at the local address in `cluster`. Call it once, when you set up the
@@ -146,7 +138,7 @@ impl Replicated {
     /// # Errors
     /// Fails if `dir` already contains a cluster node, or for the same reasons as [`open`](Self::open).
     pub fn bootstrap(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
-        let node = node_dir::<StdEnv>(dir.as_ref());
+        let node = node_dir(dir.as_ref());
         if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
             return Err(Error::invalid_argument(format_args!(
                 "{node} belongs to a cluster already: use Replicated::open"
@@ -166,12 +158,12 @@ impl Replicated {
     }
 }
 
-impl<P: Platform> Replicated<P> {
+impl Replicated {
     /// Like [`open`](Replicated::open), but runs in `env`, such as a simulated node.
     ///
     /// # Errors
     /// Same as [`open`](Replicated::open).
-    pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
+    pub fn open_in(env: Env, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
         let user_options = options.clone();
         let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
         let (opened, opening) = Call::new();
@@ -181,10 +173,10 @@ impl<P: Platform> Replicated<P> {
 
         let run = move || {
             // Check here because, in a simulation, only this thread is guaranteed to see the node's disk.
-            if let Err(error) = check_presence::<P>(&path, &user_options) {
+            if let Err(error) = check_presence(&path, &user_options) {
                 return ended.keep(Err(error));
             }
-            let outcome = P::Runtime::run(1, supervise(thread_shared, opened));
+            let outcome = Runtime::run(1, supervise(thread_shared, opened));
             ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
         };
         let thread =
@@ -198,19 +190,26 @@ impl<P: Platform> Replicated<P> {
         }
     }
 
-    /// Like [`open_in`](Self::open_in), but does not block the calling task. A simulated service must use this, and
-    /// passes [`StdEnv`] in production.
+    /// Like [`open`](Self::open), without blocking the calling task.
+    ///
+    /// # Errors
+    /// Same as [`open`](Self::open).
+    pub async fn open_async(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
+        Replicated::open_async_in(Env::current(), dir, cluster, options).await
+    }
+
+    /// Like [`open_in`](Self::open_in), but does not block the calling task.
     ///
     /// If the future is dropped, the node finishes opening in the background and then closes.
     ///
     /// # Errors
     /// Same as [`open`](Replicated::open).
     pub async fn open_async_in(
-        env: P,
+        env: Env,
         dir: impl AsRef<Path>,
         cluster: Cluster,
         options: Options,
-    ) -> Result<Replicated<P>> {
+    ) -> Result<Replicated> {
         let path = dir.as_ref().to_owned();
         let job_env = env.clone();
         offload(env, dir.as_ref(), move || Replicated::open_in(job_env, path, cluster, options)).await
@@ -319,7 +318,7 @@ impl<P: Platform> Replicated<P> {
     /// Fails if `ttl` is not between 100 ms and one year. The [common
     /// errors](Self#errors-of-all-calls) also apply, with `TimedOut` instead of `Unknown`, because a lease that nobody
     /// received expires on its own.
-    pub fn grant(&self, ttl: Duration) -> Result<Lease<P>> {
+    pub fn grant(&self, ttl: Duration) -> Result<Lease> {
         self.calls.grant(ttl).wait()
     }
 
@@ -365,7 +364,7 @@ impl<P: Platform> Replicated<P> {
     /// Same as [`grant`](Self::grant). Also fails while the node cannot create or open `node.lock` in its directory,
     /// which a restart needs to release the lock. Once the caller is in the queue, it waits through outages, and fails
     /// only when the node stops.
-    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
         self.calls.lock(name, ttl).wait()
     }
 
@@ -373,12 +372,12 @@ impl<P: Platform> Replicated<P> {
     ///
     /// # Errors
     /// Same as [`lock`](Self::lock).
-    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock<P>>> {
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock>> {
         self.calls.try_lock(name, ttl).wait()
     }
 
     /// Returns the election with this name, to campaign in it or to follow its leader.
-    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
         self.calls.election(name)
     }
 
@@ -386,7 +385,7 @@ impl<P: Platform> Replicated<P> {
     ///
     /// # Errors
     /// Same as [`snapshot`](Self::snapshot).
-    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache<P>> {
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache> {
         self.calls.cache(prefix).wait()
     }
 
@@ -435,7 +434,7 @@ impl<P: Platform> Replicated<P> {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch {
         self.calls.watch(prefix, after)
     }
 
@@ -462,7 +461,7 @@ impl<P: Platform> Replicated<P> {
     }
 
     /// Returns an `async` handle to the same node. Its calls fail once this handle is closed.
-    pub fn to_async(&self) -> AsyncReplicated<P> {
+    pub fn to_async(&self) -> AsyncReplicated {
         AsyncReplicated { waiting_bytes_max: self.calls.shared.cluster.waiting_bytes_max, ..self.calls.clone() }
     }
 
@@ -476,7 +475,7 @@ impl<P: Platform> Replicated<P> {
 
     /// Returns the [status](Self::status) now, and again whenever the leader, the term, the nodes or their connections
     /// change.
-    pub fn changes(&self) -> StatusChanges<P> {
+    pub fn changes(&self) -> StatusChanges {
         self.calls.changes()
     }
 
@@ -520,7 +519,7 @@ impl<P: Platform> Replicated<P> {
         let median_ms = if node.is_alone() { None } else { Some(node.membership.now_ms()) };
         drop(node);
 
-        backup::write::<P>(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
+        backup::write(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
     }
 
     /// Waits for in-flight calls, transfers leadership and closes the storage. Dropping the handle does the same but
@@ -544,15 +543,15 @@ impl<P: Platform> Replicated<P> {
     /// Same as [`close`](Self::close).
     pub async fn close_async(self) -> Result<()> {
         let dir = self.calls.shared.dir.clone();
-        offload(P::current(), &dir, move || self.close()).await
+        offload(Env::current(), &dir, move || self.close()).await
     }
 
     /// Stops the node and returns its exit result, or `None` if it was already stopped.
-    fn stop(&mut self) -> Option<Call<(), P>> {
+    fn stop(&mut self) -> Option<Call<()>> {
         let (thread, ending) = self.running.take()?;
         self.calls.shared.close();
         // A simulated task cannot wait for a thread, so there the node stops in the background.
-        if P::current().may_block() {
+        if threads::may_block() {
             thread.join();
         }
         Some(ending)
@@ -560,8 +559,8 @@ impl<P: Platform> Replicated<P> {
 }
 
 /// Opens or closes the node in `dir` on a worker thread.
-async fn offload<P: Platform, T: Send + 'static>(
-    env: P,
+async fn offload<T: Send + 'static>(
+    env: Env,
     dir: &Path,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -571,7 +570,7 @@ async fn offload<P: Platform, T: Send + 'static>(
     receiver.await.unwrap_or_else(|_| Err(Error::unknown("the thread that opens or closes the node has panicked")))
 }
 
-impl<P: Platform> Drop for Replicated<P> {
+impl Drop for Replicated {
     fn drop(&mut self) {
         while_dropping(|| {
             // Only `close` reports the outcome.
@@ -580,7 +579,7 @@ impl<P: Platform> Drop for Replicated<P> {
     }
 }
 
-impl<P: Platform> fmt::Debug for Replicated<P> {
+impl fmt::Debug for Replicated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replicated").field("dir", &self.calls.shared.dir).finish_non_exhaustive()
     }

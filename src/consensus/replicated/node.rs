@@ -33,14 +33,14 @@ use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::membership::recovery::{self, Recovery};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
+use crate::runtime::Runtime;
 use crate::runtime::tasks::{Instant, Latch, sleep};
-use crate::runtime::{Platform, Runtime};
 use aidb_engine::base::coding::get_u64;
+use aidb_engine::base::file_check::exists;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::file_check::exists;
-use aidb_engine::env::{Disk, EnvJoin, Mutex, Net, NodeId};
 use aidb_engine::lsm::{Durability, Options};
 use aidb_engine::store::Store;
+use aidb_env::{Env, JoinHandle, Mutex, Net, NodeId};
 
 /// Index of the group that holds the map. The meta group follows it.
 pub(crate) const GROUP: usize = 0;
@@ -56,31 +56,31 @@ const REPLAY_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the node's subdirectory within the user's directory, which keeps it from being opened as a plain database.
-pub(crate) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
+pub(crate) fn node_dir(dir: &Path) -> NodeDir {
     NodeDir::new(dir.join("node"))
 }
 
 /// An open instance of the node. Reopening creates a new one.
-pub(crate) struct MapNode<P: Platform> {
-    pub(crate) membership: Arc<Membership<P>>,
+pub(crate) struct MapNode {
+    pub(crate) membership: Arc<Membership>,
     pub(crate) cluster: Arc<Cluster>,
-    shared: Weak<Shared<P>>,
-    runtime: P::Runtime,
-    writes: Executor<P>,
-    reads: Executor<P>,
-    pub(crate) renewals: Renewals<P>,
-    retransmissions: Mutex<P, Retransmissions>,
-    threads: Mutex<P, Vec<P::Join>>,
+    shared: Weak<Shared>,
+    runtime: Runtime,
+    writes: Executor,
+    reads: Executor,
+    pub(crate) renewals: Renewals,
+    retransmissions: Mutex<Retransmissions>,
+    threads: Mutex<Vec<JoinHandle>>,
     /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
     had_entries: bool,
     /// Whether the directory has been opened before.
     pub(crate) is_restart: bool,
-    pub(crate) term_state: Mutex<P, TermState>,
-    pub(crate) commands: CommandRunner<P>,
-    pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) term_state: Mutex<TermState>,
+    pub(crate) commands: CommandRunner,
+    pub(crate) feed: Arc<Feed>,
     pub(crate) maps: Arc<OpenMaps>,
-    pub(crate) promptness: Mutex<P, Promptness>,
+    pub(crate) promptness: Mutex<Promptness>,
     /// When the local replica was last known to be up to date, or 0 if never.
     pub(crate) current_ms: AtomicU64,
 }
@@ -94,8 +94,8 @@ fn io_error(why: Failure) -> Error {
 }
 
 /// Binds the cluster bus port on the node's address if it is local, and otherwise on all interfaces.
-fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
-    let addresses = match own.ip().filter(|ip| ip.is_loopback() || P::Runtime::has_address(*ip)) {
+fn listen(own: &ListedNode) -> Result<Sockets, Failure> {
+    let addresses = match own.ip().filter(|ip| ip.is_loopback() || Runtime::has_address(*ip)) {
         Some(ip) => vec![ip.to_string()],
         None if own.is_loopback() => vec!["localhost".to_owned(), "-::1".to_owned()],
         None => vec!["*".to_owned(), "-::*".to_owned()],
@@ -103,16 +103,16 @@ fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
     Sockets::bind(&addresses, own.link_port)
 }
 
-impl<P: Platform> MapNode<P> {
+impl MapNode {
     /// Opens the directory, first joining a cluster or loading a backup if configured to. This call blocks.
-    pub(crate) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
+    pub(crate) fn open(shared: &Arc<Shared>, stopping: Arc<Latch>) -> Result<Arc<MapNode>> {
         let cluster = &shared.cluster;
         let env = shared.env();
         env.disk().check_dirs().map_err(|error| Error::io("reopen", &shared.dir, error))?;
-        let dir = NodeDir::in_env(env, node_dir::<P>(&shared.dir).0);
+        let dir = NodeDir::in_env(env, node_dir(&shared.dir).0);
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
         if !dir.has_cluster() {
-            check_dir::<P>(&shared.dir)?;
+            check_dir(&shared.dir)?;
         }
         let guard = match &cluster.secret_file {
             Some(file) => Guard::open(Program::Library, file).map_err(invalid)?,
@@ -126,13 +126,13 @@ impl<P: Platform> MapNode<P> {
             };
             let recovery = Recovery {
                 dir: &dir,
-                others: others.iter().map(|other| node_dir::<P>(other).0).collect(),
+                others: others.iter().map(|other| node_dir(other).0).collect(),
                 options: shared.options.clone(),
                 members,
                 log_bytes: cluster.log_bytes,
                 applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
             };
-            recovery.run(&|store, last, _| continue_after_recovery::<P>(store, last).map(Some)).map_err(io_error)?;
+            recovery.run(&|store, last, _| continue_after_recovery(store, last).map(Some)).map_err(io_error)?;
         }
 
         let founders =
@@ -184,7 +184,7 @@ impl<P: Platform> MapNode<P> {
             membership,
             cluster: cluster.clone(),
             shared: Arc::downgrade(shared),
-            runtime: P::Runtime::current(),
+            runtime: Runtime::current(),
             writes: Executor::default(),
             reads: Executor::default(),
             renewals: Renewals::default(),
@@ -219,7 +219,7 @@ impl<P: Platform> MapNode<P> {
             let on_panic = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
             report_panic(|| work(&node), on_panic);
         };
-        let thread = P::current().spawn(name, run);
+        let thread = Env::current().spawn(name, run);
         self.threads.lock().push(thread.map_err(|error| io_error(failure!("cannot start a thread: {error}")))?);
         Ok(())
     }
@@ -227,12 +227,12 @@ impl<P: Platform> MapNode<P> {
     /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
     pub(crate) async fn replay(&self) {
         let mut applied = self.applied();
-        let mut since = Instant::<P>::now();
+        let mut since = Instant::now();
         while applied < self.committed && since.elapsed() < REPLAY_STALL_TIMEOUT && !self.membership.node.has_ended() {
-            sleep::<P>(REPLAY_POLL_INTERVAL).await;
+            sleep(REPLAY_POLL_INTERVAL).await;
             if self.applied() > applied {
                 applied = self.applied();
-                since = Instant::<P>::now();
+                since = Instant::now();
             }
         }
 
@@ -247,7 +247,7 @@ impl<P: Platform> MapNode<P> {
     pub(crate) async fn hand_over(&self, time: Duration) -> Result<()> {
         let raft = self.membership.node.raft();
         let group = GroupId::at(GROUP);
-        let since = Instant::<P>::now();
+        let since = Instant::now();
 
         while let Some(lead) = raft.lead(group) {
             if self.membership.links.members().len() == 1 {
@@ -258,7 +258,7 @@ impl<P: Platform> MapNode<P> {
             }
 
             raft.hand_over(group, lead);
-            sleep::<P>(TRANSFER_RETRY_DELAY).await;
+            sleep(TRANSFER_RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -300,13 +300,13 @@ impl<P: Platform> MapNode<P> {
         Some(Error::new(kind, why))
     }
 
-    fn with_shared(&self, work: impl FnOnce(&Shared<P>)) {
+    fn with_shared(&self, work: impl FnOnce(&Shared)) {
         if let Some(shared) = self.shared.upgrade() {
             work(&shared);
         }
     }
 
-    fn executor(&self, writes: bool) -> &Executor<P> {
+    fn executor(&self, writes: bool) -> &Executor {
         if writes { &self.writes } else { &self.reads }
     }
 
@@ -382,11 +382,11 @@ impl<P: Platform> MapNode<P> {
     /// Sends an attempt or an answer to another node, unless a copy of it is probably still in transit.
     fn transmit(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
         let links = &self.membership.links;
-        if knobs::LARGE_FRAME_BYTES.is_reached(&P::current(), body.len())
+        if knobs::LARGE_FRAME_BYTES.is_reached(body.len())
             && let Some((connection, attempt)) = self.connection(to).zip(get_u64(&body, 0))
         {
             let is_backlogged = links.is_backlogged(to);
-            if !self.retransmissions.lock().admit((to, connection, attempt), P::current().now(), is_backlogged) {
+            if !self.retransmissions.lock().admit((to, connection, attempt), Env::current().now(), is_backlogged) {
                 return;
             }
         }
@@ -438,8 +438,8 @@ pub(crate) fn node_options(options: Options) -> Result<Options> {
 }
 
 /// Enforces `error_if_exists` and `create_if_missing` before the node joins a cluster.
-pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
-    let problem = match node_dir::<P>(dir).has_cluster() {
+pub(crate) fn check_presence(dir: &Path, options: &Options) -> Result<()> {
+    let problem = match node_dir(dir).has_cluster() {
         true if options.error_if_exists => "already contains a node, and Options::error_if_exists is set",
         false if !options.create_if_missing => "contains no node, and Options::create_if_missing is off",
         _ => return Ok(()),
@@ -448,13 +448,13 @@ pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Resu
 }
 
 /// Rejects a directory without a node that holds other data, because the node would ignore it and start empty.
-fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
-    let has = |file: &str| exists(&P::current(), &dir.join(file));
+fn check_dir(dir: &Path) -> Result<()> {
+    let has = |file: &str| exists(&Env::current(), &dir.join(file));
     let problem = if has("NODES")? || has("STARTS")? {
         "a node's internal files: specify the directory above it"
     } else if has("CURRENT")? {
         "a database: specify an empty directory, and pass this one to Cluster::bootstrap_from"
-    } else if NodeDir::<P>::within(dir).has_cluster() {
+    } else if NodeDir::within(dir).has_cluster() {
         "an aikv node: specify another directory"
     } else {
         return Ok(());
@@ -462,13 +462,13 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     Err(Error::invalid_argument(format_args!("{} contains {problem}", dir.display())))
 }
 
-impl<P: Platform> LocalReplica for MapNode<P> {
+impl LocalReplica for MapNode {
     fn applied_data(&self) -> Arc<dyn Store> {
         self.membership.node.store(GROUP).applied_data()
     }
 }
 
-impl<P: Platform> Service<P> for MapNode<P> {
+impl Service for MapNode {
     fn settings(&self) -> Arc<dyn NodeSettings> {
         self.cluster.clone()
     }

@@ -23,11 +23,11 @@ use super::typed::open::OpenMaps;
 use super::watch::feed::Feed;
 use super::{AsyncReplicated, Cluster};
 use crate::membership::node_dir::NodeDir;
+use crate::runtime::Runtime;
 use crate::runtime::tasks::{Changes, Latch, timeout, unblock};
-use crate::runtime::{Platform, Runtime};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Mutex, NodeId};
 use aidb_engine::lsm::Options;
+use aidb_env::{Env, Mutex, NodeId};
 
 /// Delay before reopening a failed node.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
@@ -35,33 +35,33 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared between a handle and its background tasks.
-pub(crate) struct Shared<P: Platform> {
+pub(crate) struct Shared {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) dir: PathBuf,
     /// Holds `dir` and the node's subdirectory from the first open on, so that reopening finds the same ones.
-    held: OnceLock<P>,
+    held: OnceLock<Env>,
     pub(crate) options: Options,
-    pub(crate) writes: Arc<CallQueue<P>>,
-    pub(crate) reads: Arc<CallQueue<P>>,
-    pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) writes: Arc<CallQueue>,
+    pub(crate) reads: Arc<CallQueue>,
+    pub(crate) feed: Arc<Feed>,
     pub(crate) maps: Arc<OpenMaps>,
-    pub(crate) keeper: LeaseKeeper<P>,
-    pub(crate) ownership: Ownership<P>,
-    pub(crate) revocations: Revocations<P>,
-    pub(crate) waiters: LockWaiters<P>,
-    pub(crate) alarms: Alarms<P>,
+    pub(crate) keeper: LeaseKeeper,
+    pub(crate) ownership: Ownership,
+    pub(crate) revocations: Revocations,
+    pub(crate) waiters: LockWaiters,
+    pub(crate) alarms: Alarms,
     pub(crate) queries: QueryPermits,
     is_leaderless: AtomicBool,
-    state: Mutex<P, State<P>>,
+    state: Mutex<State>,
     /// Notified when the node state, the leader or a connection changes.
     pub(crate) changes: Changes,
     /// Signals the same changes to the application.
-    pub(crate) status_changed: Wakeup<P>,
+    pub(crate) status_changed: Wakeup,
 }
 
 #[derive(Default)]
-struct State<P: Platform> {
-    node: Option<Arc<MapNode<P>>>,
+struct State {
+    node: Option<Arc<MapNode>>,
     /// Stops the current node instance.
     stopping: Arc<Latch>,
     /// The call queues are closed and empty.
@@ -72,15 +72,15 @@ struct State<P: Platform> {
     failure: Option<Error>,
 }
 
-impl<P: Platform> Shared<P> {
-    pub(crate) fn new(dir: &Path, mut cluster: Cluster, options: Options) -> Shared<P> {
+impl Shared {
+    pub(crate) fn new(dir: &Path, mut cluster: Cluster, options: Options) -> Shared {
         cluster.compatible_with = options.compatible_with;
         Shared {
             writes: CallQueue::new(true, cluster.timeout),
             reads: CallQueue::new(false, cluster.timeout),
             queries: QueryPermits::new(cluster.queries.keys().chain(cluster.typed_queries.keys()).cloned()),
             cluster: Arc::new(cluster),
-            dir: P::current().disk().absolute(dir),
+            dir: Env::current().disk().absolute(dir),
             held: OnceLock::new(),
             options,
             feed: Arc::default(),
@@ -98,12 +98,12 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Returns the environment through which the directory must be accessed.
-    pub(crate) fn env(&self) -> P {
+    pub(crate) fn env(&self) -> Env {
         self.held.get().cloned().unwrap_or_default()
     }
 
     /// Holds the directory and its subdirectory `node`, which must exist.
-    pub(crate) fn hold(&self, node: &NodeDir<P>) -> Result<NodeDir<P>> {
+    pub(crate) fn hold(&self, node: &NodeDir) -> Result<NodeDir> {
         let outer = NodeDir::in_env(self.env(), &self.dir).hold()?;
         let node = NodeDir::in_env(outer.env().clone(), &node.0).hold()?;
         self.held.get_or_init(|| node.env().clone());
@@ -118,7 +118,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Returns the open node.
-    pub(crate) fn node(&self) -> Result<Arc<MapNode<P>>> {
+    pub(crate) fn node(&self) -> Result<Arc<MapNode>> {
         let state = self.state.lock();
         if let Some(failure) = &state.failure {
             return Err(failure.clone());
@@ -139,7 +139,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Returns the open node and the leader's ID, if a leader is reachable.
-    pub(crate) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
+    pub(crate) fn leader(&self) -> Option<(Arc<MapNode>, NodeId)> {
         let node = self.node().ok()?;
         let leader = node.membership.reached_leader(GROUP)?;
         Some((node, leader))
@@ -154,7 +154,7 @@ impl<P: Platform> Shared<P> {
     async fn watch_leader(&self) {
         let has_leader = || self.leader().is_some();
         loop {
-            let found = timeout::<P, _>(LEADERLESS_TIMEOUT, self.changes.until(has_leader)).await;
+            let found = timeout(LEADERLESS_TIMEOUT, self.changes.until(has_leader)).await;
             if found.is_err() {
                 self.is_leaderless.store(true, Ordering::SeqCst);
                 self.feed.wake_all();
@@ -207,7 +207,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Publishes the open node to callers, or the reason why there is none.
-    fn publish(&self, node: Option<Arc<MapNode<P>>>, last_error: Option<Error>) {
+    fn publish(&self, node: Option<Arc<MapNode>>, last_error: Option<Error>) {
         let mut state = self.state.lock();
         state.node = node;
         state.last_error = last_error;
@@ -217,10 +217,10 @@ impl<P: Platform> Shared<P> {
 }
 
 /// Runs the node until the handle is closed or the node fails. `opened` receives the result of the first open.
-pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
+pub(crate) async fn supervise(shared: Arc<Shared>, opened: Promise<()>) -> Result<()> {
     let task_shared = shared.clone();
     let (sender, drained) = oneshot::channel();
-    P::Runtime::spawn("calls", async move {
+    Runtime::spawn("calls", async move {
         tokio::join!(biased; Driver::run(&task_shared, &task_shared.writes), Driver::run(&task_shared, &task_shared.reads));
         task_shared.reads.backlog.drained().await;
 
@@ -232,7 +232,7 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     });
 
     let task_shared = shared.clone();
-    P::Runtime::spawn("leases", async move {
+    Runtime::spawn("leases", async move {
         tokio::select! {
             biased;
             () = task_shared.changes.until(|| task_shared.failure().is_some()) => {}
@@ -242,7 +242,7 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
         }
     });
 
-    P::Runtime::spawn("locks", release_stuck_locks(shared.clone()));
+    Runtime::spawn("locks", release_stuck_locks(shared.clone()));
 
     let mut opened = Some(opened);
     let result = serve(&shared, &mut opened).await;
@@ -263,7 +263,7 @@ pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
 }
 
 /// Releases the locks and queue positions that this node cannot use, until the node has stopped.
-async fn release_stuck_locks<P: Platform>(shared: Arc<Shared<P>>) {
+async fn release_stuck_locks(shared: Arc<Shared>) {
     let calls = AsyncReplicated { shared: shared.clone(), time: None, waiting_bytes_max: u64::MAX };
     let orphans = shared.ownership.revoke_orphans(&calls);
     let work = async { tokio::join!(biased; orphans, shared.waiters.run(&calls), shared.revocations.run(&calls)) };
@@ -275,11 +275,11 @@ async fn release_stuck_locks<P: Platform>(shared: Arc<Shared<P>>) {
 }
 
 /// Reopens the node in a loop, like a process supervisor. A failure on the first open is fatal.
-async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
+async fn serve(shared: &Arc<Shared>, opened: &mut Option<Promise<()>>) -> Result<()> {
     let mut result = Ok(());
     while let Some(stopping) = shared.begin() {
         if result.is_err() {
-            let is_stopped = timeout::<P, _>(REOPEN_DELAY, stopping.wait()).await.is_ok();
+            let is_stopped = timeout(REOPEN_DELAY, stopping.wait()).await.is_ok();
             if is_stopped {
                 break;
             }
@@ -303,11 +303,7 @@ fn is_retryable(error: &Error) -> bool {
 }
 
 /// Opens the node and runs it until it must stop. Stopping to rejoin with a replaced directory is not a failure.
-async fn serve_once<P: Platform>(
-    shared: &Arc<Shared<P>>,
-    stopping: Arc<Latch>,
-    opened: &mut Option<Promise<(), P>>,
-) -> Result<()> {
+async fn serve_once(shared: &Arc<Shared>, stopping: Arc<Latch>, opened: &mut Option<Promise<()>>) -> Result<()> {
     let node = match MapNode::open(shared, stopping.clone()) {
         // The handle was closed while the node was waiting to join.
         Err(_) if stopping.is_set() => return Ok(()),
@@ -346,13 +342,13 @@ async fn serve_once<P: Platform>(
 }
 
 /// Tries to claim the directory until that succeeds or the node must stop.
-async fn retry_claim<P: Platform>(shared: &Arc<Shared<P>>, node: &Arc<MapNode<P>>, stopping: &Latch) {
-    while timeout::<P, _>(CLAIM_RETRY_PAUSE, stopping.wait()).await.is_err() {
+async fn retry_claim(shared: &Arc<Shared>, node: &Arc<MapNode>, stopping: &Latch) {
+    while timeout(CLAIM_RETRY_PAUSE, stopping.wait()).await.is_err() {
         let shared = shared.clone();
         let node = node.clone();
 
         // The attempt is awaited even if the node stops, so that it cannot outlive the release of the claim.
-        let claiming = unblock::<P, _, _>("claim", move || shared.ownership.claim(&shared.dir, &node));
+        let claiming = unblock("claim", move || shared.ownership.claim(&shared.dir, &node));
         if claiming.await.is_ok_and(|is_claimed| is_claimed) {
             return;
         }

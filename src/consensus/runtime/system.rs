@@ -1,4 +1,4 @@
-//! [`Tokio`], the production runtime, which uses tokio's tasks and timers with OS sockets and signals.
+//! [`Runtime`]: tasks, timers, sockets and signals, from tokio or from the running simulation.
 
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -7,16 +7,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::descriptors::{raise_file_limit, takes_reserved};
+use super::descriptors::raise_file_limit;
 use super::threads::POOL;
-use super::{ListenOptions, Listener, Network, Runtime, Signal};
-use aidb_engine::env::wait_hook::set_read_hook;
-use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
+use super::{ListenOptions, Signal, Socket, Stream, simulated};
+use aidb_env::wait_hook::set_read_hook;
+use aidb_env::{Condvar, Job, Mutex, hooks, set_wait_hook};
 
 /// Name and stack size for runtime threads. Scripts can recurse deeply, and the OS commits only the pages in use.
 const THREAD_NAME: &str = "aikv";
@@ -29,33 +30,40 @@ const IDLE_YIELD_MAX: Duration = Duration::from_micros(10);
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How long to wait for remaining tasks at exit. They are safe to abandon.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
-/// Number of unanswered keepalive probes after which a connection is dropped.
-const KEEPALIVE_PROBES: u32 = 3;
+/// Four threads give a simulated node one Raft worker, or several if `low_limits` is enabled.
+const SIMULATED_THREADS: usize = 4;
 
-/// The production runtime.
+/// Runs a server's tasks. A value of this type is a handle that lets ordinary threads access the runtime.
 #[derive(Clone, Debug)]
-pub struct Tokio(Handle);
+pub struct Runtime(Option<Handle>);
 
 /// Returns the current runtime if it is multithreaded, which means that another thread can take over our tasks.
 fn multi_thread_runtime() -> Option<Handle> {
-    Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+    let is_multi_thread = |runtime: &Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    Handle::try_current().ok().filter(|runtime| is_multi_thread(runtime) && simulated::running().is_none())
 }
 
 /// Installs the hooks that keep a blocking call on this thread from stalling other tasks.
 fn init_thread() {
     POOL.on_thread_start();
-    set_wait_hook(|work| Tokio::block_in_place(work));
-    set_read_hook(|read| POOL.read(read, |read| Tokio::block_in_place(read)));
+    set_wait_hook(|work| Runtime::block_in_place(work));
+    set_read_hook(|read| POOL.read(read, |read| Runtime::block_in_place(read)));
 }
 
 // These three are not generic, because tokio instantiates all of its task code for each type of work.
 
-fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-    tokio::spawn(task);
+fn spawn_boxed(name: &'static str, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    match simulated::running() {
+        Some(runtime) => runtime.spawn_blocking(name, Box::new(move || runtime.block_on(task.as_mut()))),
+        None => drop(tokio::spawn(task)),
+    }
 }
 
-fn spawn_blocking_boxed(work: Box<dyn FnOnce() + Send>) {
-    tokio::task::spawn_blocking(work);
+fn spawn_blocking_boxed(name: &'static str, work: Job) {
+    match simulated::running() {
+        Some(runtime) => runtime.spawn_blocking(name, work),
+        None => drop(tokio::task::spawn_blocking(work)),
+    }
 }
 
 fn block_in_place_dyn(work: &mut dyn FnMut()) {
@@ -66,12 +74,18 @@ fn socket_for(ip: IpAddr) -> io::Result<TcpSocket> {
     if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-impl Runtime for Tokio {
-    type Instant = tokio::time::Instant;
-    type Stream = TcpStream;
-    type Listener = TcpListener;
+impl Runtime {
+    /// Runs `main` and its tasks on `threads` threads, or on one for each core if that is 0. Tasks that outlive `main`
+    /// are dropped.
+    ///
+    /// # Errors
+    /// Fails if the threads cannot be created.
+    pub fn run<F: Future>(threads: usize, main: F) -> io::Result<F::Output> {
+        if let Some(runtime) = simulated::running() {
+            runtime.start();
+            return Ok(simulated::block_on(runtime, main));
+        }
 
-    fn run<F: Future>(threads: usize, main: F) -> io::Result<F::Output> {
         let mut builder = Builder::new_multi_thread();
         if threads > 0 {
             builder.worker_threads(threads);
@@ -90,51 +104,72 @@ impl Runtime for Tokio {
         Ok(output)
     }
 
-    fn current() -> Tokio {
-        Tokio(Handle::current())
+    /// Returns the runtime of the calling task.
+    pub fn current() -> Runtime {
+        Runtime(simulated::running().is_none().then(Handle::current))
     }
 
-    fn threads() -> usize {
-        Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers())
+    /// Returns the number of worker threads in the current runtime.
+    pub fn threads() -> usize {
+        match simulated::running() {
+            Some(_) => SIMULATED_THREADS,
+            None => Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers()),
+        }
     }
 
-    fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _entered = self.0.enter();
+    /// Runs `work` on the calling thread, inside this runtime's context.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _entered = self.0.as_ref().map(Handle::enter);
         work()
     }
 
-    fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.0.block_on(future)
+    /// Blocks the calling thread until `future` completes. A task calls this inside
+    /// [`block_in_place`](Self::block_in_place).
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        match simulated::running() {
+            Some(runtime) => simulated::block_on(runtime, future),
+            None => self.0.as_ref().expect("a simulated runtime is used only in its simulation").block_on(future),
+        }
     }
 
-    fn spawn(_: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        spawn_boxed(Box::pin(task));
+    /// Spawns a task. The name appears in simulator traces.
+    pub fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        spawn_boxed(name, Box::pin(task));
     }
 
-    fn spawn_blocking(_: &'static str, work: impl FnOnce() + Send + 'static) {
-        spawn_blocking_boxed(Box::new(work));
+    /// Runs `work` on a thread that may block.
+    pub fn spawn_blocking(name: &'static str, work: impl FnOnce() + Send + 'static) {
+        spawn_blocking_boxed(name, Box::new(work));
     }
 
-    fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    /// Runs long or blocking work, moving this thread's other tasks to another thread.
+    pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
         let mut work = Some(work);
         let mut output = None;
         block_in_place_dyn(&mut || output = work.take().map(|work| work()));
         output.expect("the work has run once")
     }
 
-    fn limit_threads(spare_threads_max: usize, prepare_thread: fn()) {
-        POOL.limit(Tokio::threads(), spare_threads_max, prepare_thread);
+    /// Limits the extra threads spawned for disk reads, to save memory. Each thread calls the given function before its
+    /// next job, possibly more than once. Only the first limit takes effect.
+    pub fn limit_threads(spare_threads_max: usize, prepare_thread: fn()) {
+        if simulated::running().is_none() {
+            POOL.limit(Runtime::threads(), spare_threads_max, prepare_thread);
+        }
     }
 
-    fn yield_thread() {
+    /// Hands this thread's other tasks to another thread. Long-running work should call this repeatedly, since that
+    /// thread may become busy too.
+    pub fn yield_thread() {
+        hooks::yield_point();
         if multi_thread_runtime().is_none() {
             return;
         }
-        let handoff = Arc::new((Mutex::<StdEnv, _>::new(false), Condvar::<StdEnv>::default()));
+        let handoff = Arc::new((Mutex::new(false), Condvar::default()));
         let notifier = handoff.clone();
         // Wait inside the closure until another thread takes over, or this thread would just get its tasks back.
-        Tokio::block_in_place(|| {
-            Tokio::spawn("handoff", async move {
+        Runtime::block_in_place(|| {
+            Runtime::spawn("handoff", async move {
                 *notifier.0.lock() = true;
                 notifier.1.notify_one();
             });
@@ -143,12 +178,19 @@ impl Runtime for Tokio {
         });
     }
 
-    fn yield_now() -> impl Future<Output = ()> + Send {
-        tokio::task::yield_now()
+    /// Lets other tasks run first.
+    #[inline]
+    pub async fn yield_now() {
+        if simulated::running().is_some() { simulated::yield_now().await } else { tokio::task::yield_now().await }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the simulator has its own implementation of this method")]
-    async fn yield_or_pause(pause: Duration) {
+    /// Like [`yield_now`](Self::yield_now), but if no other task had work, also blocks the thread for about `pause`,
+    /// which should be well below the timer's resolution of a millisecond.
+    #[expect(clippy::disallowed_methods, reason = "a simulation only yields")]
+    pub async fn yield_or_pause(pause: Duration) {
+        if simulated::running().is_some() {
+            return simulated::yield_now().await;
+        }
         let before = std::time::Instant::now();
         tokio::task::yield_now().await;
         if before.elapsed() < IDLE_YIELD_MAX {
@@ -156,68 +198,104 @@ impl Runtime for Tokio {
         }
     }
 
-    fn now() -> tokio::time::Instant {
-        tokio::time::Instant::now()
+    /// Returns the current time on the timer clock.
+    #[inline]
+    pub(super) fn now() -> Instant {
+        simulated::running().map_or_else(Instant::now, |runtime| runtime.now())
     }
 
-    fn sleep_until(deadline: tokio::time::Instant) -> impl Future<Output = ()> + Send {
-        tokio::time::sleep_until(deadline)
+    /// Completes at `deadline`.
+    #[inline]
+    pub(super) async fn sleep_until(deadline: Instant) {
+        match simulated::running() {
+            Some(runtime) => std::future::poll_fn(|_| runtime.poll_sleep(deadline)).await,
+            None => tokio::time::sleep_until(deadline).await,
+        }
     }
 
-    fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<TcpListener> {
+    /// Listens on `address`.
+    ///
+    /// # Errors
+    /// Fails if the address is in use or is not local.
+    pub fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<Socket> {
+        if let Some(runtime) = simulated::running() {
+            return runtime.listen(address);
+        }
         let socket = socket_for(address.ip())?;
         socket.set_reuseaddr(true)?;
         if options.only_v6 {
             socket2::SockRef::from(&socket).set_only_v6(true)?;
         }
         socket.bind(address)?;
-        socket.listen(options.backlog)
+        socket.listen(options.backlog).map(Socket::System)
     }
 
-    fn inherit(socket: OwnedFd) -> io::Result<TcpListener> {
+    /// Adopts a listening socket that was opened by the supervisor.
+    ///
+    /// # Errors
+    /// Fails if the socket cannot be registered with the runtime.
+    pub fn inherit(socket: OwnedFd) -> io::Result<Socket> {
+        if simulated::running().is_some() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         socket2::SockRef::from(&socket).set_nonblocking(true)?;
-        TcpListener::from_std(socket.into())
+        TcpListener::from_std(socket.into()).map(Socket::System)
     }
 
-    #[cfg(target_os = "linux")]
-    fn set_mark(listener: &TcpListener, mark: u32) -> io::Result<()> {
-        socket2::SockRef::from(listener).set_mark(mark)
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn set_mark(_: &TcpListener, _: u32) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    /// Connects to `address`, optionally binding to `source`, with Nagle's algorithm disabled.
+    ///
+    /// # Errors
+    /// Fails if the connection is refused or the address is unreachable.
+    pub async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> {
+        if let Some(runtime) = simulated::running() {
+            return runtime.connect(address).await;
+        }
         let socket = socket_for(address.ip())?;
         if let Some(source) = source {
             socket.bind(SocketAddr::new(source, 0))?;
         }
         let stream = socket.connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(stream)
+        Ok(Stream::System(stream))
     }
 
-    fn local_address(stream: &TcpStream) -> io::Result<SocketAddr> {
-        stream.local_addr()
+    /// Resolves a host name, blocking the calling thread.
+    ///
+    /// # Errors
+    /// Fails if the name cannot be resolved.
+    pub fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
+        match simulated::running() {
+            Some(runtime) => runtime.look_up(host),
+            None => Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect()),
+        }
     }
 
-    fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
-        Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
-    }
-
-    fn has_address(ip: IpAddr) -> bool {
+    /// Returns whether the IP address belongs to this machine.
+    pub fn has_address(ip: IpAddr) -> bool {
+        if let Some(runtime) = simulated::running() {
+            return runtime.has_address(ip);
+        }
         // Binding succeeds only for local addresses.
         !ip.is_unspecified() && socket_for(ip).is_ok_and(|socket| socket.bind(SocketAddr::new(ip, 0)).is_ok())
     }
 
-    fn allow_connections(count: usize) {
-        raise_file_limit(count);
+    /// Raises the process's resource limits to allow `count` connections, as far as the OS permits.
+    pub fn allow_connections(count: usize) {
+        if simulated::running().is_none() {
+            raise_file_limit(count);
+        }
     }
 
-    fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>> {
+    /// Subscribes to the process's signals.
+    ///
+    /// # Errors
+    /// Fails if a signal handler cannot be installed.
+    pub fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>> {
         let (sender, receiver) = mpsc::unbounded_channel();
+        if let Some(runtime) = simulated::running() {
+            runtime.on_terminate(Box::new(move || _ = sender.send(Signal::Terminate)));
+            return Ok(receiver);
+        }
         for (kind, name) in [
             (SignalKind::terminate(), Signal::Terminate),
             (SignalKind::interrupt(), Signal::Interrupt),
@@ -225,57 +303,20 @@ impl Runtime for Tokio {
         ] {
             let mut signals = signal(kind)?;
             let sender = sender.clone();
-            Tokio::spawn("signal", async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} });
+            Runtime::spawn(
+                "signal",
+                async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} },
+            );
         }
         Ok(receiver)
     }
 
-    fn print(line: &str) {
-        // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
-        let _ = writeln!(io::stdout(), "{line}");
-    }
-}
-
-impl Listener for TcpListener {
-    type Stream = TcpStream;
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        TcpListener::local_addr(self)
-    }
-
-    fn accept(&self) -> impl Future<Output = io::Result<(TcpStream, SocketAddr)>> + Send {
-        TcpListener::accept(self)
-    }
-
-    fn address_of(&self, stream: &TcpStream) -> io::Result<SocketAddr> {
-        stream.local_addr()
-    }
-
-    fn is_one_too_many(&self, stream: &TcpStream) -> bool {
-        takes_reserved(stream)
-    }
-
-    fn prepare(&self, stream: &TcpStream, keepalive: Duration) {
-        let _ = stream.set_nodelay(true);
-        if !keepalive.is_zero() {
-            let interval = (keepalive / KEEPALIVE_PROBES).max(Duration::from_secs(1));
-            let keepalive = socket2::TcpKeepalive::new()
-                .with_time(keepalive)
-                .with_interval(interval)
-                .with_retries(KEEPALIVE_PROBES);
-            let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    /// Writes a line to standard output, ignoring a closed pipe.
+    pub fn print(line: &str) {
+        match simulated::running() {
+            Some(runtime) => runtime.print(line),
+            // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
+            None => _ = writeln!(io::stdout(), "{line}"),
         }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn limit_unsent(&self, stream: &TcpStream, bytes: u32) {
-        // Ignore the result: the connection works without the limit.
-        let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
-    }
-}
-
-impl Network for TcpListener {
-    fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> + Send {
-        Tokio::connect(address, None)
     }
 }

@@ -1,12 +1,11 @@
-//! Timers, tasks and events on any [`Platform`].
+//! Timers, tasks and events on the [`Runtime`].
 //!
-//! **Invariant:** a run depends only on its platform, so that the simulator can replay it. Channels, `Notify` and the
+//! **Invariant:** a run depends only on its runtime, so that the simulator can replay it. Channels, `Notify` and the
 //! I/O traits come from tokio, since they need no runtime. Every `select!` is `biased` and `watch` channels are not
 //! used, because both would otherwise generate their own random numbers. `tests/tidy.rs` enforces this. **Checked by**
 //! `the_server_does_not_bypass_its_host` and `the_same_seed_is_the_same_run`.
 
 use aidb_engine::base::logging;
-use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Add, Sub};
 use std::pin::{Pin, pin};
@@ -17,40 +16,18 @@ use std::{fmt, io};
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{Platform, Runtime};
+use super::Runtime;
 
 /// Timers are clamped to this duration so that deadlines cannot overflow.
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// An instant on the timer clock.
-#[derive(Clone)]
-pub struct Instant<P: Platform>(<P::Runtime as Runtime>::Instant);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Instant(tokio::time::Instant);
 
-impl<P: Platform> Copy for Instant<P> {}
-
-impl<P: Platform> PartialEq for Instant<P> {
-    fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
-    }
-}
-
-impl<P: Platform> Eq for Instant<P> {}
-
-impl<P: Platform> PartialOrd for Instant<P> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<P: Platform> Ord for Instant<P> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.0.cmp(&other.0)
-    }
-}
-
-impl<P: Platform> Instant<P> {
+impl Instant {
     pub fn now() -> Self {
-        Instant(P::Runtime::now())
+        Instant(Runtime::now())
     }
 
     pub fn elapsed(self) -> Duration {
@@ -58,7 +35,7 @@ impl<P: Platform> Instant<P> {
     }
 }
 
-impl<P: Platform> Add<Duration> for Instant<P> {
+impl Add<Duration> for Instant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
@@ -66,7 +43,7 @@ impl<P: Platform> Add<Duration> for Instant<P> {
     }
 }
 
-impl<P: Platform> Sub for Instant<P> {
+impl Sub for Instant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {
@@ -75,13 +52,13 @@ impl<P: Platform> Sub for Instant<P> {
 }
 
 /// Completes at `deadline`.
-pub fn sleep_until<P: Platform>(deadline: Instant<P>) -> impl Future<Output = ()> + Send {
-    P::Runtime::sleep_until(deadline.0)
+pub fn sleep_until(deadline: Instant) -> impl Future<Output = ()> + Send {
+    Runtime::sleep_until(deadline.0)
 }
 
 /// Completes after `duration`.
-pub fn sleep<P: Platform>(duration: Duration) -> impl Future<Output = ()> + Send {
-    sleep_until(Instant::<P>::now() + duration)
+pub fn sleep(duration: Duration) -> impl Future<Output = ()> + Send {
+    sleep_until(Instant::now() + duration)
 }
 
 /// The error returned when a timeout expires before the future completes.
@@ -95,15 +72,12 @@ impl From<Elapsed> for io::Error {
 }
 
 /// Awaits `future`, failing with [`Elapsed`] if it takes longer than `duration`.
-pub fn timeout<P: Platform, F: Future>(
-    duration: Duration,
-    future: F,
-) -> impl Future<Output = Result<F::Output, Elapsed>> {
-    timeout_at(Instant::<P>::now() + duration, future)
+pub fn timeout<F: Future>(duration: Duration, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    timeout_at(Instant::now() + duration, future)
 }
 
 /// Awaits `future`, failing with [`Elapsed`] if it has not completed by `deadline`.
-pub async fn timeout_at<P: Platform, F: Future>(deadline: Instant<P>, future: F) -> Result<F::Output, Elapsed> {
+pub async fn timeout_at<F: Future>(deadline: Instant, future: F) -> Result<F::Output, Elapsed> {
     tokio::select! {
         biased;
         output = future => Ok(output),
@@ -112,8 +86,28 @@ pub async fn timeout_at<P: Platform, F: Future>(deadline: Instant<P>, future: F)
     }
 }
 
+/// A timer that ticks immediately and then once per period, skipping missed ticks.
+pub struct Interval {
+    next: Instant,
+    period: Duration,
+}
+
+impl Interval {
+    pub fn new(period: Duration) -> Interval {
+        Interval { next: Instant::now(), period }
+    }
+
+    /// Waits for the next tick. Cancel safe: dropping the future does not consume the tick.
+    pub async fn tick(&mut self) {
+        sleep_until(self.next).await;
+        let next = self.next + self.period;
+        let now = Instant::now();
+        self.next = if next > now { next } else { now + self.period };
+    }
+}
+
 /// A handle to a task that can be aborted.
-pub struct Task<P>(Arc<TaskState>, PhantomData<P>);
+pub struct Task(Arc<TaskState>);
 
 #[derive(Default)]
 struct TaskState {
@@ -121,7 +115,7 @@ struct TaskState {
     is_finished: AtomicBool,
 }
 
-impl<P: Platform> Task<P> {
+impl Task {
     /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(name: &'static str, task: impl Future<Output: Send> + Send + 'static) -> Self {
         Task::spawn_boxed(name, Box::pin(task))
@@ -130,7 +124,7 @@ impl<P: Platform> Task<P> {
     fn spawn_boxed<T: Send + 'static>(name: &'static str, task: Pin<Box<dyn Future<Output = T> + Send>>) -> Self {
         let state = Arc::new(TaskState::default());
         let task_state = state.clone();
-        P::Runtime::spawn(name, async move {
+        Runtime::spawn(name, async move {
             tokio::select! {
                 biased;
                 () = task_state.aborted.notified() => {}
@@ -138,7 +132,7 @@ impl<P: Platform> Task<P> {
             }
             task_state.is_finished.store(true, Ordering::Release);
         });
-        Task(state, PhantomData)
+        Task(state)
     }
 
     /// Aborts the task, which drops its future the next time it yields.
@@ -163,12 +157,12 @@ impl fmt::Display for Abandoned {
 }
 
 /// Runs `work` on a blocking thread and returns its result. Dropping the future does not cancel the work.
-pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static>(
+pub fn unblock<R: Send + 'static, W: FnOnce() -> R + Send + 'static>(
     name: &'static str,
     work: W,
-) -> impl Future<Output = Result<R, Abandoned>> + Send + use<P, R, W> {
+) -> impl Future<Output = Result<R, Abandoned>> + Send + use<R, W> {
     let (sender, result) = oneshot::channel();
-    P::Runtime::spawn_blocking(name, move || {
+    Runtime::spawn_blocking(name, move || {
         let done = work();
         // The caller may have stopped waiting.
         let _ = sender.send(done);
@@ -180,12 +174,12 @@ pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static
 ///
 /// # Errors
 /// Fails if the name cannot be resolved.
-pub async fn resolve<P: Platform>(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let ips = match host.parse::<IpAddr>() {
         Ok(ip) => vec![ip],
         Err(_) => {
             let name = host.to_owned();
-            let found = unblock::<P, _, _>("look-up", move || P::Runtime::look_up(&name)).await;
+            let found = unblock("look-up", move || Runtime::look_up(&name)).await;
             found.map_err(|error| io::Error::other(error.to_string()))??
         }
     };
@@ -216,8 +210,8 @@ impl Changes {
 }
 
 /// Runs long or blocking work without blocking other sessions.
-pub fn run_blocking<P: Platform, R>(work: impl FnOnce() -> R) -> R {
-    P::Runtime::block_in_place(work)
+pub fn run_blocking<R>(work: impl FnOnce() -> R) -> R {
+    Runtime::block_in_place(work)
 }
 
 /// A one-time event, such as the start of shutdown.
@@ -245,16 +239,13 @@ impl Latch {
 }
 
 /// Passes each connection that `accept` yields to `on_accept`.
-pub async fn accept_each<P: Platform, C, F: Future<Output = io::Result<C>>>(
-    accept: impl Fn() -> F,
-    mut on_accept: impl FnMut(C),
-) {
+pub async fn accept_each<C, F: Future<Output = io::Result<C>>>(accept: impl Fn() -> F, mut on_accept: impl FnMut(C)) {
     loop {
         match accept().await.map(&mut on_accept) {
             Ok(()) => continue,
             // We may be out of file descriptors, or the peer may have disconnected. Neither is fatal.
             Err(error) => logging::warn!(%error, "cannot accept a connection"),
         }
-        sleep::<P>(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! [`ThreadPool`] limits the threads that [`Tokio`](super::Tokio) spawns for disk reads.
+//! [`ThreadPool`] limits the threads that tokio spawns for disk reads.
 //!
 //! A task that blocks on the disk hands its thread's other tasks to another thread. Each thread needs memory for its
 //! stack and allocator cache, and a small container cannot afford hundreds, so reads past the limit block in place.

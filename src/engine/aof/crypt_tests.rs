@@ -30,13 +30,13 @@ fn path(number: u64) -> PathBuf {
 
 type Payload = (FrameKind, Vec<u8>);
 
-fn open(env: &TestEnv, keys: Option<KeyRing>) -> Result<(Log<TestEnv>, Vec<Payload>)> {
+fn open(env: &TestEnv, keys: Option<KeyRing>) -> Result<(Log, Vec<Payload>)> {
     open_with(env, LogOptions { segment_bytes: 8192, keys, ..LogOptions::default() })
 }
 
-fn open_with(env: &TestEnv, options: LogOptions) -> Result<(Log<TestEnv>, Vec<Payload>)> {
+fn open_with(env: &TestEnv, options: LogOptions) -> Result<(Log, Vec<Payload>)> {
     let mut found = Vec::new();
-    let (log, _) = Log::open(env.clone(), Path::new(DIR), options, &mut |frame| {
+    let (log, _) = Log::open(env.env(), Path::new(DIR), options, &mut |frame| {
         found.push((frame.kind, frame.payload.to_vec()));
         Ok(())
     })?;
@@ -47,13 +47,13 @@ fn secret(number: usize) -> Vec<u8> {
     format!("the secret of number {number:04} ").repeat(1 + number * 7 % 40).into_bytes()
 }
 
-fn append(log: &Log<TestEnv>, kind: FrameKind, payload: &[u8]) -> Result<Appended> {
+fn append(log: &Log, kind: FrameKind, payload: &[u8]) -> Result<Appended> {
     let (one, two) = payload.split_at(payload.len() / 3);
     log.append(&Append { kind, count: 1, first_id: Some(7), tag: 3, parts: &[one, two] })
 }
 
 /// Appends and syncs one record per number, cycling through the frame kinds.
-fn write(log: &Log<TestEnv>, numbers: Range<usize>) -> Vec<Payload> {
+fn write(log: &Log, numbers: Range<usize>) -> Vec<Payload> {
     let kinds = [FrameKind::Data, FrameKind::Meta, FrameKind::Rewrite];
     numbers
         .map(|number| {
@@ -70,7 +70,7 @@ fn header_of(env: &TestEnv, number: u64) -> SegmentHeader {
     SegmentHeader::decode(&env.read(&path(number))).unwrap()
 }
 
-fn key_ids(log: &Log<TestEnv>) -> Vec<u32> {
+fn key_ids(log: &Log) -> Vec<u32> {
     log.segments().iter().map(|segment| segment.key_id).collect()
 }
 
@@ -378,7 +378,7 @@ impl ArchiveStorage for SingleObjectStorage {
 }
 
 /// Archives segment 1 and opens the object.
-fn archived(env: &TestEnv, log: &Log<TestEnv>, level: Option<i32>, keys: Option<&KeyRing>) -> ObjectReader {
+fn archived(env: &TestEnv, log: &Log, level: Option<i32>, keys: Option<&KeyRing>) -> ObjectReader {
     let segment = log.open_segment(1).unwrap();
     let file = archive_segment(env, &segment, Path::new("log/1.upload"), level, keys).unwrap();
     let mut bytes = vec![0; file.bytes() as usize];
@@ -412,7 +412,7 @@ fn an_archived_segment_reads_as_the_local_one() {
         }
 
         // Read without any key, because the object's reader has decrypted the image.
-        let remote = Arc::new(SegmentReader::new(env.clone(), Box::new(object), 1, Some(end), None).unwrap());
+        let remote = Arc::new(SegmentReader::new(Box::new(object), 1, Some(end), None).unwrap());
         let segment = log.open_segment(1).unwrap();
         let mut original = segment.frames(0, end.0);
         let mut restored = remote.frames(0, end.0);

@@ -1,9 +1,9 @@
-//! The thresholds of the record log that the simulator lowers; see `crate::env::knob::Knob`.
+//! The thresholds of the record log that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use super::archive::format::{BLOCK_BYTES, TRAILER_BYTES};
 use std::time::Duration;
 
-crate::declare_knobs! {
+aidb_env::declare_knobs! {
     // The store
 
     /// If a batch's average record is smaller than this, the batch is copied into one buffer, which is cheaper than

@@ -15,12 +15,12 @@
 use super::cursor::{self, Cursor, CursorStart, Record};
 use crate::base::Result;
 use crate::base::sorted_map::SortedMap;
-use crate::env::{Env, Mutex};
 use crate::log::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::error::LogError;
 use crate::log::notifier::Notifier;
 use crate::log::read::SegmentReader;
 use crate::log::types::Lsn;
+use aidb_env::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -39,13 +39,13 @@ pub struct ReaderStats {
 }
 
 /// An open segment and the time of its last use.
-struct OpenSegment<E: Env> {
-    reader: Arc<SegmentReader<E>>,
+struct OpenSegment {
+    reader: Arc<SegmentReader>,
     last_used: u64,
 }
 
-struct Table<E: Env> {
-    entries: SortedMap<u64, OpenSegment<E>>,
+struct Table {
+    entries: SortedMap<u64, OpenSegment>,
     clock: u64,
 }
 
@@ -61,9 +61,9 @@ impl Drop for CursorPermit {
 }
 
 /// Limits a log's cursors and caches its open segments.
-pub struct ReaderPool<E: Env> {
-    chain: Arc<dyn SegmentChain<E>>,
-    table: Mutex<E, Table<E>>,
+pub struct ReaderPool {
+    chain: Arc<dyn SegmentChain>,
+    table: Mutex<Table>,
     segments_max: usize,
     cursors: Arc<AtomicUsize>,
     cursors_max: usize,
@@ -71,12 +71,12 @@ pub struct ReaderPool<E: Env> {
     misses: AtomicU64,
 }
 
-impl<E: Env> ReaderPool<E> {
+impl ReaderPool {
     /// Creates a pool over `chain` that allows `cursors_max` cursors and caches up to `segments_max` open segments.
-    pub fn new(chain: Arc<dyn SegmentChain<E>>, segments_max: usize, cursors_max: usize) -> Arc<ReaderPool<E>> {
+    pub fn new(chain: Arc<dyn SegmentChain>, segments_max: usize, cursors_max: usize) -> Arc<ReaderPool> {
         Arc::new(ReaderPool {
             chain,
-            table: Mutex::<E, _>::new(Table { entries: SortedMap::new(), clock: 0 }),
+            table: Mutex::new(Table { entries: SortedMap::new(), clock: 0 }),
             segments_max,
             cursors: Arc::default(),
             cursors_max,
@@ -89,7 +89,7 @@ impl<E: Env> ReaderPool<E> {
     ///
     /// # Errors
     /// [`LogError::ReaderLimitExceeded`].
-    pub fn cursor(self: &Arc<Self>, from: CursorStart) -> Result<Cursor<E>> {
+    pub fn cursor(self: &Arc<Self>, from: CursorStart) -> Result<Cursor> {
         let limit = self.cursors_max;
         let acquired =
             self.cursors.try_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < limit).then_some(count + 1));
@@ -104,16 +104,15 @@ impl<E: Env> ReaderPool<E> {
     /// # Errors
     /// [`LogError::Truncated`], [`LogError::NotYet`], or a read error.
     pub fn read(self: &Arc<Self>, id: u64) -> Result<Record> {
-        let chain: Arc<dyn SegmentChain<E>> = self.clone();
+        let chain: Arc<dyn SegmentChain> = self.clone();
         cursor::read_one(&chain, id)
     }
 
     /// Closes segments that end at or before `lsn` and that no cursor is reading. Call it before they are truncated.
     pub fn release_before(&self, lsn: Lsn) {
         let mut table = self.table.lock();
-        let is_kept = |reader: &Arc<SegmentReader<E>>| {
-            Arc::strong_count(reader) > 1 || reader.end_lsn().is_none_or(|end| end > lsn)
-        };
+        let is_kept =
+            |reader: &Arc<SegmentReader>| Arc::strong_count(reader) > 1 || reader.end_lsn().is_none_or(|end| end > lsn);
         table.entries.retain(|_, entry| is_kept(&entry.reader));
     }
 
@@ -128,15 +127,15 @@ impl<E: Env> ReaderPool<E> {
     }
 }
 
-impl<E: Env> Table<E> {
-    fn get(&mut self, number: u64) -> Option<Arc<SegmentReader<E>>> {
+impl Table {
+    fn get(&mut self, number: u64) -> Option<Arc<SegmentReader>> {
         self.clock += 1;
         let entry = self.entries.get_mut(&number)?;
         entry.last_used = self.clock;
         Some(entry.reader.clone())
     }
 
-    fn put(&mut self, number: u64, reader: Arc<SegmentReader<E>>, segments_max: usize) {
+    fn put(&mut self, number: u64, reader: Arc<SegmentReader>, segments_max: usize) {
         self.clock += 1;
         self.entries.insert(number, OpenSegment { reader, last_used: self.clock });
         while self.entries.len() > segments_max {
@@ -147,7 +146,7 @@ impl<E: Env> Table<E> {
     }
 }
 
-impl<E: Env> SegmentChain<E> for ReaderPool<E> {
+impl SegmentChain for ReaderPool {
     fn first(&self) -> Result<LogStart> {
         self.chain.first()
     }
@@ -160,7 +159,7 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
         self.chain.locate(at)
     }
 
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         let cached = self.table.lock().get(segment.number).filter(|reader| reader.is_of(segment));
         // Archived metadata has no salt, so check separately that a cached local file has not been recycled.
         let cached = match cached {
@@ -189,7 +188,7 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
         self.chain.hint(at)
     }
 
-    fn is_current(&self, reader: &SegmentReader<E>) -> Result<bool> {
+    fn is_current(&self, reader: &SegmentReader) -> Result<bool> {
         self.chain.is_current(reader)
     }
 
@@ -209,12 +208,12 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
         self.chain.wait(seen, visibility, timeout)
     }
 
-    fn watch(&self) -> Option<&Notifier<E>> {
+    fn watch(&self) -> Option<&Notifier> {
         self.chain.watch()
     }
 }
 
-impl<E: Env> std::fmt::Debug for ReaderPool<E> {
+impl std::fmt::Debug for ReaderPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Readers({:?})", self.stats())
     }

@@ -9,7 +9,6 @@
 
 use crate::ErrorKind;
 use crate::base::Result;
-use crate::env::Env;
 use crate::log::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::notifier::Notifier;
 use crate::log::read::{ReadAt, SegmentReader};
@@ -37,16 +36,15 @@ pub trait ArchivedSegments: Send + Sync + 'static {
 }
 
 /// Archived segments followed by local ones.
-pub struct TieredChain<E: Env> {
-    env: E,
-    local: Arc<dyn SegmentChain<E>>,
+pub struct TieredChain {
+    local: Arc<dyn SegmentChain>,
     archived: Arc<dyn ArchivedSegments>,
 }
 
-impl<E: Env> TieredChain<E> {
+impl TieredChain {
     /// Puts the segments of `archived` before `local`.
-    pub fn new(env: E, local: Arc<dyn SegmentChain<E>>, archived: Arc<dyn ArchivedSegments>) -> TieredChain<E> {
-        TieredChain { env, local, archived }
+    pub fn new(local: Arc<dyn SegmentChain>, archived: Arc<dyn ArchivedSegments>) -> TieredChain {
+        TieredChain { local, archived }
     }
 
     /// Returns the oldest archived segment if it is older than every local one.
@@ -56,7 +54,7 @@ impl<E: Env> TieredChain<E> {
     }
 }
 
-impl<E: Env> SegmentChain<E> for TieredChain<E> {
+impl SegmentChain for TieredChain {
     fn first(&self) -> Result<LogStart> {
         let local = self.local.locate(SegmentQuery::First)?;
         let oldest = self.oldest_archived(local.as_ref()).or(local);
@@ -93,12 +91,12 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
         }
     }
 
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         match self.local.open(segment) {
             Err(error) if *error.kind() == ErrorKind::NotFound => {
                 let image = self.archived.open(segment.number)?;
                 // An archived image is already decrypted, so it needs no key.
-                let reader = SegmentReader::new(self.env.clone(), image, segment.number, segment.end_lsn, None)?;
+                let reader = SegmentReader::new(image, segment.number, segment.end_lsn, None)?;
                 Ok(Arc::new(reader))
             }
             opened => opened,
@@ -109,7 +107,7 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
         self.local.hint(at)
     }
 
-    fn is_current(&self, reader: &SegmentReader<E>) -> Result<bool> {
+    fn is_current(&self, reader: &SegmentReader) -> Result<bool> {
         self.local.is_current(reader)
     }
 
@@ -129,7 +127,7 @@ impl<E: Env> SegmentChain<E> for TieredChain<E> {
         self.local.wait(seen, visibility, timeout)
     }
 
-    fn watch(&self) -> Option<&Notifier<E>> {
+    fn watch(&self) -> Option<&Notifier> {
         self.local.watch()
     }
 }

@@ -10,22 +10,23 @@ use crate::log::names::segment_name;
 use crate::log::test_env::TestEnv;
 use crate::log::view::*;
 use crate::log::{Append, FrameKind, Log, LogError, LogOptions, Lsn, Visibility};
+use aidb_env::testing::{record_marks, was_reached};
 use std::path::Path;
 use std::sync::Arc;
 
 const DIR: &str = "log";
 
-fn open(env: &TestEnv) -> Log<TestEnv> {
+fn open(env: &TestEnv) -> Log {
     open_with(env, 8192)
 }
 
-fn open_with(env: &TestEnv, segment_bytes: u64) -> Log<TestEnv> {
+fn open_with(env: &TestEnv, segment_bytes: u64) -> Log {
     let options = LogOptions { segment_bytes, ids_contiguous: true, ..LogOptions::default() };
-    Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap().0
+    Log::open(env.env(), Path::new(DIR), options, &mut |_| Ok(())).unwrap().0
 }
 
 /// Appends one record of `len` bytes, all equal to `byte`.
-fn append(log: &Log<TestEnv>, byte: u8, len: usize) {
+fn append(log: &Log, byte: u8, len: usize) {
     let length = Length::encode(len);
     let record = vec![byte; len];
     let parts = [length.as_slice(), &record];
@@ -33,11 +34,11 @@ fn append(log: &Log<TestEnv>, byte: u8, len: usize) {
     log.append(&append).unwrap();
 }
 
-fn view(env: &TestEnv) -> Arc<ReadOnlyChain<TestEnv>> {
-    Arc::new(ReadOnlyChain::open(env.clone(), Path::new(DIR), None).unwrap())
+fn view(env: &TestEnv) -> Arc<ReadOnlyChain> {
+    Arc::new(ReadOnlyChain::open(env.env(), Path::new(DIR), None).unwrap())
 }
 
-fn first_bytes(cursor: Cursor<TestEnv>) -> Vec<u8> {
+fn first_bytes(cursor: Cursor) -> Vec<u8> {
     cursor.map(|record| record.unwrap().bytes[0]).collect()
 }
 
@@ -82,7 +83,8 @@ fn view_is_read_only_and_stops_at_the_recorded_durable_lsn() {
 
 /// Returns a log in the middle of a roll, and a view opened earlier. The new segment has not been renamed into place,
 /// so its frames are still carried past the end of the old one.
-fn log_mid_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
+fn log_mid_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain>, Lsn, Log) {
+    record_marks();
     let env = TestEnv::default();
     let log = open_with(&env, segment_bytes);
     let chain = view(&env);
@@ -96,7 +98,7 @@ fn log_mid_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Ls
         append(&log, byte, len);
         log.write_out().unwrap();
     }
-    assert!(env.was_reached("aof.carried"));
+    assert!(was_reached("aof.carried"));
     (env, chain, log.end(), log)
 }
 

@@ -15,7 +15,7 @@ use crate::aof::ArchiveConfig;
 use crate::aof::archive::{self, ArchiveStorage};
 use crate::base::{Error, ErrorKind, Result};
 use crate::blocking::{Offloaded, OnCancel, blocking};
-use crate::env::{Disk, Env, StdEnv};
+use aidb_env::Env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ impl LocalFileSystem {
     /// # Errors
     /// Any I/O error.
     pub fn new(dir: impl AsRef<Path>) -> Result<LocalFileSystem> {
-        let dir = StdEnv.disk().absolute(dir.as_ref());
-        StdEnv.disk().create_dir_all(&dir).map_err(|error| Error::io("create directory", &dir, error))?;
+        let dir = Env::current().disk().absolute(dir.as_ref());
+        Env::current().disk().create_dir_all(&dir).map_err(|error| Error::io("create directory", &dir, error))?;
         Ok(LocalFileSystem { dir })
     }
 
@@ -58,7 +58,8 @@ impl FilesystemArchiveStorage {
     /// Any I/O error.
     pub async fn new(fs: Arc<AsyncFileSystem>, name: &str) -> Result<FilesystemArchiveStorage> {
         let root = fs.dir.join(name);
-        let opened = blocking(&StdEnv, move || archive::FilesystemArchiveStorage::new(StdEnv, root)).await?;
+        let opened =
+            blocking(&Env::current(), move || archive::FilesystemArchiveStorage::new(Env::current(), root)).await?;
         Ok(FilesystemArchiveStorage { storage: Arc::new(opened) })
     }
 }
@@ -174,8 +175,8 @@ impl AofConfig {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Aof<E: Env = StdEnv> {
-    log: Arc<Offloaded<aof::Aof<E>, E>>,
+pub struct Aof {
+    log: Arc<Offloaded<aof::Aof>>,
 }
 
 impl Aof {
@@ -189,23 +190,23 @@ impl Aof {
         archive: Arc<FilesystemArchiveStorage>,
         config: AofConfig,
     ) -> Result<Aof> {
-        Aof::open_in(StdEnv, fs.dir, config.into_log_config(archive.storage.clone())).await
+        Aof::open_in(Env::current(), fs.dir, config.into_log_config(archive.storage.clone())).await
     }
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Opens or creates the log in `dir` using `env`, which may be a simulated host.
     ///
     /// # Errors
     /// Same as [`aof::Aof::open`].
-    pub async fn open_in(env: E, dir: impl AsRef<Path>, config: aof::AofConfig) -> Result<Aof<E>> {
+    pub async fn open_in(env: Env, dir: impl AsRef<Path>, config: aof::AofConfig) -> Result<Aof> {
         let dir = env.disk().absolute(dir.as_ref());
         let log = Offloaded::open(env.clone(), &dir.clone(), move || Ok(aof::Aof::open(env, dir, config)?.0)).await?;
         Ok(Aof { log: Arc::new(log) })
     }
 
     /// Returns the underlying blocking log, which has the full API.
-    pub fn log(&self) -> &aof::Aof<E> {
+    pub fn log(&self) -> &aof::Aof {
         self.log.target_now()
     }
 
@@ -233,7 +234,7 @@ impl<E: Env> Aof<E> {
     /// The record is still appended, unless 16 MiB of cancelled appends are already queued.
     pub async fn append_durable(&self, record: impl Into<Vec<u8>>) -> Result<u64> {
         let record = record.into();
-        let wait = |_: &aof::Aof<E>, ticket: aof::Ticket<E>| ticket.wait().map(|()| ticket.ids().start);
+        let wait = |_: &aof::Aof, ticket: aof::Ticket| ticket.wait().map(|()| ticket.ids().start);
         self.log.write(record.len(), OnCancel::RunIfRoom, move |log| log.append(&record), wait).await
     }
 
@@ -246,7 +247,7 @@ impl<E: Env> Aof<E> {
     /// `call` runs to completion if it has started, and is skipped otherwise.
     pub async fn run<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&aof::Aof<E>) -> Result<T> + Send + 'static,
+        call: impl FnOnce(&aof::Aof) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         self.log.call(call).await
     }

@@ -7,8 +7,6 @@ use super::AsyncView;
 use crate::base::{Error, Result};
 use crate::blocking::knobs;
 use crate::blocking::{Deferred, JobFuture, JobQueue, poll_again};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Value};
 use crate::typed::IndexCursor;
@@ -121,8 +119,7 @@ type Fetched = (ScanChunk, Option<Box<ChunkReader>>);
 impl ChunkReader {
     /// Refills `chunk`, all of whose rows have been consumed.
     fn fetch(mut self: Box<Self>, mut chunk: ScanChunk, rows_max: usize) -> Fetched {
-        let grown =
-            knobs::CHUNK_BYTES_MIN.get(&CurrentEnv).saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
+        let grown = knobs::CHUNK_BYTES_MIN.get().saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
         let mut bytes_left = grown.min(self.chunk_bytes_max);
         self.chunks_read = self.chunks_read.saturating_add(1);
         chunk.packed.clear();
@@ -144,35 +141,31 @@ impl ChunkReader {
                 None => return (chunk, None),
             }
         }
-        knobs::CHUNK_BYTES_MIN.record(&CurrentEnv, bytes_left == 0 && grown < self.chunk_bytes_max);
-        knobs::CHUNK_BYTES_MAX.record(&CurrentEnv, bytes_left == 0 && grown >= self.chunk_bytes_max);
+        knobs::CHUNK_BYTES_MIN.record(bytes_left == 0 && grown < self.chunk_bytes_max);
+        knobs::CHUNK_BYTES_MAX.record(bytes_left == 0 && grown >= self.chunk_bytes_max);
         (chunk, Some(self))
     }
 }
 
-enum NextChunk<E: Env> {
-    NotStarted(AsyncView<E>, ScanPlan),
-    NotRequested(Deferred<Box<ChunkReader>, E>),
-    Requested(JobFuture<Fetched, E>),
+enum NextChunk {
+    NotStarted(AsyncView, ScanPlan),
+    NotRequested(Deferred<Box<ChunkReader>>),
+    Requested(JobFuture<Fetched>),
     Ended,
 }
 
 /// The task's side of a scan.
-pub(super) struct ChunkedScan<E: Env> {
+pub(super) struct ChunkedScan {
     chunk: ScanChunk,
-    next: NextChunk<E>,
-    calls: Arc<JobQueue<E>>,
+    next: NextChunk,
+    calls: Arc<JobQueue>,
 }
 
-impl<E: Env> ChunkedScan<E> {
-    pub(super) fn new(view: AsyncView<E>, bounds: Bounds) -> ChunkedScan<E> {
+impl ChunkedScan {
+    pub(super) fn new(view: AsyncView, bounds: Bounds) -> ChunkedScan {
         let calls = Arc::clone(&view.db.engine.calls);
         let next = NextChunk::NotStarted(view, ScanPlan { bounds, ..ScanPlan::default() });
         ChunkedScan { chunk: ScanChunk::default(), next, calls }
-    }
-
-    pub(super) fn env(&self) -> &E {
-        &self.calls.env
     }
 
     /// Reads no more than `rows` at first, unless the scan has started.
@@ -225,10 +218,10 @@ impl<E: Env> ChunkedScan<E> {
         poll_again(context)
     }
 
-    fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {
+    fn start(view: &AsyncView, plan: ScanPlan) -> JobFuture<Fetched> {
         let ScanPlan { bounds, is_reversed, keys_only, skips_cache, index, first_rows_max } = plan;
         let share = view.db.engine.target_now().memory_budget().unwrap_or(u64::MAX) / BUDGET_DIVISOR;
-        let chunk_bytes_max = knobs::CHUNK_BYTES_MAX.get(view.db.env()).min(share) as usize;
+        let chunk_bytes_max = knobs::CHUNK_BYTES_MAX.get().min(share) as usize;
         view.read(move |reader| {
             let source = if let Some(open) = index {
                 let mut cursor = open(bounds)?;
@@ -251,7 +244,7 @@ impl<E: Env> ChunkedScan<E> {
         })
     }
 
-    fn request(&self, reader: Box<ChunkReader>, buffer: ScanChunk) -> JobFuture<Fetched, E> {
+    fn request(&self, reader: Box<ChunkReader>, buffer: ScanChunk) -> JobFuture<Fetched> {
         self.calls.call(move || Ok(reader.fetch(buffer, usize::MAX)))
     }
 }

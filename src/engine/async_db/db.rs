@@ -3,12 +3,12 @@
 use super::{AsyncKeyspace, AsyncMap, AsyncSnapshot};
 use crate::base::{Error, Result};
 use crate::blocking::{Deferred, Offloaded, OnCancel, yield_now};
-use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::txn::TxnAttempt;
-use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
+use crate::lsm::{Builder, CheckpointReport, CommitInfo, DB, Durability, KeyspaceOptions};
 use crate::lsm::{Transaction, TransactionOptions, WriteBatch, WriteOptions};
-use crate::planted;
 use crate::typed::{Codec, Key, MapDef, MapRequest, MapTypes};
+use aidb_env::planted;
+use aidb_env::{Env, RwLock, threads};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,15 +34,15 @@ use std::sync::Arc;
 /// ```
 ///
 /// # Errors
-/// Each call fails like the blocking call with the same name on [`Engine`].
+/// Each call fails like the blocking call with the same name on [`DB`].
 #[derive(Clone)]
-pub struct AsyncDb<E: Env = StdEnv> {
-    pub(crate) engine: Arc<Offloaded<Engine<E>, E>>,
+pub struct AsyncDb {
+    pub(crate) engine: Arc<Offloaded<DB>>,
     /// Each running checkpoint holds a read lock, so that `close` can wait for it.
-    checkpoints: Arc<RwLock<E, ()>>,
+    checkpoints: Arc<RwLock<()>>,
 }
 
-impl<E: Env> fmt::Debug for AsyncDb<E> {
+impl fmt::Debug for AsyncDb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AsyncDb").field(&self.engine).finish()
     }
@@ -57,7 +57,7 @@ impl Builder {
     /// # Cancellation
     /// If the database has been opened it is closed again, and the next `open_async` of the path waits for that.
     pub async fn open_async(self) -> Result<AsyncDb> {
-        self.open_async_in(StdEnv).await
+        self.open_async_in(Env::current()).await
     }
 
     /// Opens the database for async use in another environment, such as the simulator.
@@ -67,7 +67,7 @@ impl Builder {
     ///
     /// # Cancellation
     /// If the database has been opened it is closed again. Until then, the directory is locked.
-    pub async fn open_async_in<E: Env>(self, env: E) -> Result<AsyncDb<E>> {
+    pub async fn open_async_in(self, env: Env) -> Result<AsyncDb> {
         let path = self.path.clone();
         let engine = Offloaded::open(env.clone(), &path, move || self.open_in(env)).await?;
         engine.writes.reject_jobs_from(engine.target_now().closure_mark());
@@ -75,30 +75,30 @@ impl Builder {
     }
 }
 
-impl<E: Env> AsyncDb<E> {
-    /// Opens a typed map, creating it if it does not exist; see [`Engine::map`].
+impl AsyncDb {
+    /// Opens a typed map, creating it if it does not exist; see [`DB::map`].
     ///
     /// It is ordered and [cancelled](super#cancellation) like a write.
     pub async fn map<K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
-    ) -> Result<AsyncMap<K, V, C, E>> {
+    ) -> Result<AsyncMap<K, V, C>> {
         let request = MapRequest::new(MapTypes::of(definition));
         let map = self.like_write(move |db| request.open(db)).await?;
         Ok(AsyncMap::new(self, map.typed()))
     }
 
-    /// Opens an untyped keyspace, creating it if it does not exist; see [`Engine::keyspace`].
+    /// Opens an untyped keyspace, creating it if it does not exist; see [`DB::keyspace`].
     ///
     /// It is ordered and [cancelled](super#cancellation) like a write.
-    pub async fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<AsyncKeyspace<E>> {
+    pub async fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<AsyncKeyspace> {
         let name = name.to_owned();
         let keyspace = self.like_write(move |db| db.keyspace(&name, options)).await?;
         Ok(AsyncKeyspace::new(self, keyspace))
     }
 
     /// Returns the keyspace `name` if it exists. It changes nothing, so cancelling it has no effect.
-    pub async fn find_keyspace(&self, name: &str) -> Result<Option<AsyncKeyspace<E>>> {
+    pub async fn find_keyspace(&self, name: &str) -> Result<Option<AsyncKeyspace>> {
         let name = name.to_owned();
         let found = self.engine.call(move |db| Ok(db.find_keyspace(&name))).await?;
         Ok(found.map(|keyspace| AsyncKeyspace::new(self, keyspace)))
@@ -109,8 +109,8 @@ impl<E: Env> AsyncDb<E> {
         self.run(|db| Ok(db.keyspaces())).await
     }
 
-    /// Returns the unnamed keyspace that [`Engine::get`] and [`Engine::put`] use.
-    pub fn default_keyspace(&self) -> AsyncKeyspace<E> {
+    /// Returns the unnamed keyspace that [`DB::get`] and [`DB::put`] use.
+    pub fn default_keyspace(&self) -> AsyncKeyspace {
         AsyncKeyspace::new(self, self.engine.target_now().default_keyspace())
     }
 
@@ -139,7 +139,7 @@ impl<E: Env> AsyncDb<E> {
 
     /// Runs `body` in a serializable transaction, which commits if `body` returns `Ok` and rolls back otherwise.
     ///
-    /// This is [`Engine::try_transact`] on a worker thread, so `body` must own the handles that it uses. Transactions
+    /// This is [`DB::try_transact`] on a worker thread, so `body` must own the handles that it uses. Transactions
     /// run in parallel. After a conflict, `body` runs again while other async writes wait, so that it cannot starve.
     /// It should therefore be short, and any other write to this database from inside it is an error.
     ///
@@ -148,7 +148,7 @@ impl<E: Env> AsyncDb<E> {
     /// [write](super#cancellation).
     pub async fn try_transact<T: Send + 'static, X: From<Error> + Send + 'static>(
         &self,
-        body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
+        body: impl FnMut(&mut Transaction) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
         self.try_transact_with(TransactionOptions::default(), body).await
     }
@@ -160,7 +160,7 @@ impl<E: Env> AsyncDb<E> {
     pub async fn try_transact_with<T: Send + 'static, X: From<Error> + Send + 'static>(
         &self,
         options: TransactionOptions,
-        mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
+        mut body: impl FnMut(&mut Transaction) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
         let (attempt, mut body) =
             self.engine.call(move |db| Ok((TxnAttempt::run(db, options, &mut body)?, body))).await?;
@@ -182,8 +182,8 @@ impl<E: Env> AsyncDb<E> {
     }
 
     /// Takes a consistent view of all maps and keyspaces. Cancelling it has no effect.
-    pub async fn snapshot(&self) -> Result<AsyncSnapshot<E>> {
-        if !self.env().may_block() {
+    pub async fn snapshot(&self) -> Result<AsyncSnapshot> {
+        if !threads::may_block() {
             let snapshot = self.engine.call(|db| Ok(db.snapshot())).await?;
             return Ok(AsyncSnapshot(self.share(snapshot)));
         }
@@ -197,7 +197,7 @@ impl<E: Env> AsyncDb<E> {
         Ok(snapshot)
     }
 
-    /// Writes a copy of the database, including all earlier writes, to the directory `dir`; see [`Engine::checkpoint`].
+    /// Writes a copy of the database, including all earlier writes, to the directory `dir`; see [`DB::checkpoint`].
     ///
     /// # Cancellation
     /// The checkpoint is completed if it has started, and skipped otherwise.
@@ -219,10 +219,7 @@ impl<E: Env> AsyncDb<E> {
     /// # Cancellation
     /// `call` runs to its end if it has started, and is skipped otherwise. [`close`](Self::close) does not wait for it,
     /// but interrupts a compaction or backup with an error.
-    pub async fn run<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&Engine<E>) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
+    pub async fn run<T: Send + 'static>(&self, call: impl FnOnce(&DB) -> Result<T> + Send + 'static) -> Result<T> {
         self.engine.call(call).await
     }
 
@@ -235,9 +232,9 @@ impl<E: Env> AsyncDb<E> {
     /// # Cancellation
     /// The database is still closed.
     pub async fn close(&self) -> Result<()> {
-        planted!(self.env(), "async_close_overtakes_writes" => return self.run(Engine::close).await);
+        planted!("async_close_overtakes_writes" => return self.run(DB::close).await);
         let checkpoints = Arc::clone(&self.checkpoints);
-        let close = move |db: &Engine<E>| {
+        let close = move |db: &DB| {
             let _finished = checkpoints.write();
             db.close()
         };
@@ -250,16 +247,14 @@ impl<E: Env> AsyncDb<E> {
         options: WriteOptions,
         on_cancel: OnCancel,
     ) -> Result<CommitInfo> {
-        planted!(self.env(), "async_ack_before_sync" => let options = WriteOptions { durability: Some(Durability::Os) });
-        self.engine
-            .write(batch.bytes(), on_cancel, move |db| db.begin_write(batch, options), Engine::finish_write)
-            .await
+        planted!("async_ack_before_sync" => let options = WriteOptions { durability: Some(Durability::Os) });
+        self.engine.write(batch.bytes(), on_cancel, move |db| db.begin_write(batch, options), DB::finish_write).await
     }
 
     /// Runs a long call after all earlier writes, without holding up later ones.
     pub(crate) async fn after_writes<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Engine<E>) -> Result<T> + Send + 'static,
+        call: impl FnOnce(&DB) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         self.like_write(|_| Ok(())).await?;
         self.run(call).await
@@ -267,17 +262,17 @@ impl<E: Env> AsyncDb<E> {
 
     pub(super) async fn like_write<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Engine<E>) -> Result<T> + Send + 'static,
+        call: impl FnOnce(&DB) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         self.engine.write(0, OnCancel::RunIfRoom, call, |_, result| Ok(result)).await
     }
 
-    pub(super) fn env(&self) -> &E {
+    pub(super) fn env(&self) -> &Env {
         &self.engine.calls.env
     }
 
     /// Wraps a blocking handle so that tasks can clone and drop it.
-    pub(super) fn share<T: Send>(&self, handle: T) -> Arc<Deferred<T, E>> {
+    pub(super) fn share<T: Send>(&self, handle: T) -> Arc<Deferred<T>> {
         Arc::new(Deferred::new(self.env(), handle))
     }
 }

@@ -7,8 +7,8 @@
 
 use super::AsyncDb;
 use crate::base::{Error, Result};
-use crate::env::{Env, Mutex};
 use crate::lsm::CommitInfo;
+use aidb_env::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -17,16 +17,16 @@ const READING: u8 = 0;
 const INSTALLING: u8 = 1;
 const ENDED: u8 = 2;
 
-type IngestFn<E> = Box<dyn FnOnce(&IngestProgress<E>) -> Result<CommitInfo> + Send>;
+type IngestFn = Box<dyn FnOnce(&IngestProgress) -> Result<CommitInfo> + Send>;
 
 /// The state that an ingest shares with its future.
-pub(super) struct IngestProgress<E: Env> {
+pub(super) struct IngestProgress {
     phase: AtomicU8,
     /// Held by the worker thread throughout the ingest.
-    running: Mutex<E, ()>,
+    running: Mutex<()>,
 }
 
-impl<E: Env> IngestProgress<E> {
+impl IngestProgress {
     /// Passes on the next entry or the end of the entries, unless the ingest has been cancelled.
     pub(super) fn admit<T>(&self, next: Option<Result<T>>) -> Option<Result<T>> {
         let phase = if next.is_some() { READING } else { INSTALLING };
@@ -34,12 +34,12 @@ impl<E: Env> IngestProgress<E> {
     }
 }
 
-struct CancelOnDrop<'a, E: Env> {
-    db: &'a AsyncDb<E>,
-    progress: Arc<IngestProgress<E>>,
+struct CancelOnDrop<'a> {
+    db: &'a AsyncDb,
+    progress: Arc<IngestProgress>,
 }
 
-impl<E: Env> Drop for CancelOnDrop<'_, E> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if self.progress.phase.swap(ENDED, Ordering::AcqRel) != INSTALLING {
             return;
@@ -53,11 +53,11 @@ impl<E: Env> Drop for CancelOnDrop<'_, E> {
     }
 }
 
-impl<E: Env> AsyncDb<E> {
+impl AsyncDb {
     /// Runs `ingest` after all earlier writes. It must pass each step of its iterator through
     /// [`IngestProgress::admit`].
-    pub(super) async fn run_ingest(&self, ingest: IngestFn<E>) -> Result<CommitInfo> {
-        let progress = Arc::new(IngestProgress { phase: AtomicU8::new(READING), running: Mutex::<E, _>::new(()) });
+    pub(super) async fn run_ingest(&self, ingest: IngestFn) -> Result<CommitInfo> {
+        let progress = Arc::new(IngestProgress { phase: AtomicU8::new(READING), running: Mutex::new(()) });
         let _cancel = CancelOnDrop { db: self, progress: Arc::clone(&progress) };
         self.after_writes(move |_| {
             let _running = progress.running.lock();

@@ -3,7 +3,6 @@
 use super::view::ReadSource;
 use super::{AsyncDb, AsyncView};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, Keyspace, WriteBatch};
 use std::ops::Deref;
@@ -14,10 +13,10 @@ use std::time::Duration;
 /// Its reads come from [`AsyncView`]. Batches and transactions take the blocking handle that `as_ref` returns, as in
 /// `batch.put_in(keyspace.as_ref(), key, value)`. Each call fails like the one with the same name on [`Keyspace`].
 #[derive(Clone, Debug)]
-pub struct AsyncKeyspace<E: Env = StdEnv>(AsyncView<E>);
+pub struct AsyncKeyspace(AsyncView);
 
-impl<E: Env> AsyncKeyspace<E> {
-    pub(super) fn new(db: &AsyncDb<E>, keyspace: Keyspace<E>) -> AsyncKeyspace<E> {
+impl AsyncKeyspace {
+    pub(super) fn new(db: &AsyncDb, keyspace: Keyspace) -> AsyncKeyspace {
         AsyncKeyspace(AsyncView { source: ReadSource { keyspace: db.share(keyspace), snapshot: None }, db: db.clone() })
     }
 
@@ -43,7 +42,7 @@ impl<E: Env> AsyncKeyspace<E> {
 
     /// Removes every key in `range`. If [cancelled](super#cancellation), it may still be applied.
     pub async fn delete_range(&self, range: impl ByteRange) -> Result<()> {
-        self.write(move |batch| batch.delete_range_in::<E, &[u8]>(self.as_ref(), range.byte_bounds())).await
+        self.write(move |batch| batch.delete_range_in::<&[u8]>(self.as_ref(), range.byte_bounds())).await
     }
 
     /// Removes every key that starts with `prefix`. If [cancelled](super#cancellation), it may still be applied.
@@ -74,16 +73,16 @@ impl<E: Env> AsyncKeyspace<E> {
     }
 }
 
-impl<E: Env> Deref for AsyncKeyspace<E> {
-    type Target = AsyncView<E>;
+impl Deref for AsyncKeyspace {
+    type Target = AsyncView;
 
-    fn deref(&self) -> &AsyncView<E> {
+    fn deref(&self) -> &AsyncView {
         &self.0
     }
 }
 
-impl<E: Env> AsRef<Keyspace<E>> for AsyncKeyspace<E> {
-    fn as_ref(&self) -> &Keyspace<E> {
+impl AsRef<Keyspace> for AsyncKeyspace {
+    fn as_ref(&self) -> &Keyspace {
         &self.source.keyspace
     }
 }

@@ -3,7 +3,6 @@
 use super::ingest::IngestProgress;
 use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::CommitInfo;
 use crate::typed::prefix_range;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
@@ -16,29 +15,29 @@ use std::time::Duration;
 ///
 /// Open it with [`AsyncDb::map`]. Its reads come from [`AsyncMapView`], and batches and transactions reach it through
 /// their `map` methods. Each call fails like the one with the same name on [`Map`].
-pub struct AsyncMap<K, V, C = Plain, E: Env = StdEnv>(Arc<MapHandles<K, V, C, E>>);
+pub struct AsyncMap<K, V, C = Plain>(Arc<MapHandles<K, V, C>>);
 
-struct MapHandles<K, V, C, E: Env> {
+struct MapHandles<K, V, C> {
     /// Dropped first, so that it is never the last handle of the keyspace, which a task may not be able to drop.
-    blocking: Map<K, V, C, E>,
-    view: AsyncMapView<K, V, C, E>,
-    raw: AsyncKeyspace<E>,
+    blocking: Map<K, V, C>,
+    view: AsyncMapView<K, V, C>,
+    raw: AsyncKeyspace,
 }
 
-impl<K, V, C, E: Env> AsyncMap<K, V, C, E> {
-    pub(super) fn new(db: &AsyncDb<E>, blocking: Map<K, V, C, E>) -> Self {
+impl<K, V, C> AsyncMap<K, V, C> {
+    pub(super) fn new(db: &AsyncDb, blocking: Map<K, V, C>) -> Self {
         let raw = AsyncKeyspace::new(db, blocking.raw().clone());
         let view = AsyncMapView::new(&blocking, AsyncView::clone(&raw));
         AsyncMap(Arc::new(MapHandles { blocking, view, raw }))
     }
 
     /// Returns the untyped keyspace, which holds the encoded keys and values.
-    pub fn raw(&self) -> &AsyncKeyspace<E> {
+    pub fn raw(&self) -> &AsyncKeyspace {
         &self.0.raw
     }
 }
 
-impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> AsyncMap<K, V, C> {
     /// Sets `key` to `value`, without a time to live. If [cancelled](super#cancellation), it may still be applied.
     pub async fn put(
         &self,
@@ -95,7 +94,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
     ) -> Result<CommitInfo> {
         let context = Arc::clone(&self.0.blocking.context);
         let rows = Arc::clone(&self.raw().source.keyspace);
-        let ingest = move |progress: &IngestProgress<E>| {
+        let ingest = move |progress: &IngestProgress| {
             let encode = |(key, value)| Ok((KeyWriter::of(&key), context.encode::<V, C>(&value)?));
             let mut entries = entries.into_iter().map(encode);
             rows.try_ingest(&mut std::iter::from_fn(|| progress.admit(entries.next())))
@@ -136,8 +135,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
     }
 }
 
-impl<K, V, C, E: Env> Deref for AsyncMap<K, V, C, E> {
-    type Target = AsyncMapView<K, V, C, E>;
+impl<K, V, C> Deref for AsyncMap<K, V, C> {
+    type Target = AsyncMapView<K, V, C>;
 
     fn deref(&self) -> &Self::Target {
         &self.0.view
@@ -145,19 +144,19 @@ impl<K, V, C, E: Env> Deref for AsyncMap<K, V, C, E> {
 }
 
 /// Returns the blocking handle, for use on a thread that may block, such as in [`AsyncDb::run`].
-impl<K, V, C, E: Env> AsRef<Map<K, V, C, E>> for AsyncMap<K, V, C, E> {
-    fn as_ref(&self) -> &Map<K, V, C, E> {
+impl<K, V, C> AsRef<Map<K, V, C>> for AsyncMap<K, V, C> {
+    fn as_ref(&self) -> &Map<K, V, C> {
         &self.0.blocking
     }
 }
 
-impl<K, V, C, E: Env> Clone for AsyncMap<K, V, C, E> {
+impl<K, V, C> Clone for AsyncMap<K, V, C> {
     fn clone(&self) -> Self {
         AsyncMap(Arc::clone(&self.0))
     }
 }
 
-impl<K, V, C, E: Env> fmt::Debug for AsyncMap<K, V, C, E> {
+impl<K, V, C> fmt::Debug for AsyncMap<K, V, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.view.fmt(f)
     }

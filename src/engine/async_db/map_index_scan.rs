@@ -3,7 +3,6 @@
 use super::Scan;
 use super::scan::DecodeRow;
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::Entry;
 use crate::typed::{Codec, EncodeKey, Key, KeyWriter, decode_indexed, decode_key, entry_position};
 use futures_core::Stream;
@@ -15,14 +14,14 @@ use std::task::{Context, Poll};
 ///
 /// It buffers, fails and is configured like a [`Scan`].
 #[must_use = "streams do nothing unless polled"]
-pub struct IndexScan<I, K, V, T = (K, V), E: Env = StdEnv> {
-    scan: Scan<T, E>,
+pub struct IndexScan<I, K, V, T = (K, V)> {
+    scan: Scan<T>,
     is_unique: bool,
     decode_all: DecodeRow<(I, K, V)>,
 }
 
-impl<I: Key, K: Key, V, E: Env> IndexScan<I, K, V, (K, V), E> {
-    pub(super) fn new<C: Codec<V>>(scan: Scan<Entry, E>, is_unique: bool) -> Self {
+impl<I: Key, K: Key, V> IndexScan<I, K, V, (K, V)> {
+    pub(super) fn new<C: Codec<V>>(scan: Scan<Entry>, is_unique: bool) -> Self {
         let scan = scan.decode_with(|map, row| {
             decode_indexed::<I, K, V, C>(map, row.key, row.value()).map(|(_, key, value)| (key, value))
         });
@@ -30,23 +29,23 @@ impl<I: Key, K: Key, V, E: Env> IndexScan<I, K, V, (K, V), E> {
     }
 
     /// Returns only the index key and row key of each row, without reading the rows.
-    pub fn keys(self) -> IndexScan<I, K, V, (I, K), E> {
+    pub fn keys(self) -> IndexScan<I, K, V, (I, K)> {
         self.decode_with(true, |map, row| decode_key(map, row.key))
     }
 
     /// Returns each row together with the index key under which it was found.
-    pub fn with_index_keys(self) -> IndexScan<I, K, V, (I, K, V), E> {
+    pub fn with_index_keys(self) -> IndexScan<I, K, V, (I, K, V)> {
         let decode = self.decode_all;
         self.decode_with(false, decode)
     }
 
-    fn decode_with<T>(self, keys_only: bool, decode: DecodeRow<T>) -> IndexScan<I, K, V, T, E> {
+    fn decode_with<T>(self, keys_only: bool, decode: DecodeRow<T>) -> IndexScan<I, K, V, T> {
         let scan = self.scan.configure(|plan| plan.keys_only = keys_only).decode_with(decode);
         IndexScan { scan, is_unique: self.is_unique, decode_all: self.decode_all }
     }
 }
 
-impl<I, K, V, T, E: Env> IndexScan<I, K, V, T, E> {
+impl<I, K, V, T> IndexScan<I, K, V, T> {
     /// Returns the next item, or `None` at the end. Cancelling it loses nothing.
     pub async fn next(&mut self) -> Option<Result<T>> {
         self.scan.next().await
@@ -76,7 +75,7 @@ impl<I, K, V, T, E: Env> IndexScan<I, K, V, T, E> {
     }
 }
 
-impl<I, K, V, T, E: Env> Stream for IndexScan<I, K, V, T, E> {
+impl<I, K, V, T> Stream for IndexScan<I, K, V, T> {
     type Item = Result<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<T>>> {
@@ -84,7 +83,7 @@ impl<I, K, V, T, E: Env> Stream for IndexScan<I, K, V, T, E> {
     }
 }
 
-impl<I, K, V, T, E: Env> fmt::Debug for IndexScan<I, K, V, T, E> {
+impl<I, K, V, T> fmt::Debug for IndexScan<I, K, V, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IndexScan").finish_non_exhaustive()
     }

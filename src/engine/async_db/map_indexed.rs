@@ -3,7 +3,6 @@
 use super::map_index_view::{AsyncIndexedView, SharedIndexes};
 use super::{AsyncDb, AsyncKeyspace, AsyncMapHandle, AsyncMapView, AsyncSnapshot, AsyncView};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::Lifetime;
 use crate::typed::{Codec, EncodeKey, EncodeValue, IndexReport, IndexedMap, Key, KeyWriter, MapView, Plain};
 use crate::typed::{KeyPrefix, KeyRange, prefix_range, row_bounds};
@@ -16,33 +15,33 @@ use std::time::Duration;
 ///
 /// Open it with [`AsyncDb::migrate`]. Its reads come from [`AsyncIndexedView`], and each call fails like the one with
 /// the same name on [`IndexedMap`]. Writes are ordered and [cancelled](super#cancellation) like those of any map.
-pub struct AsyncIndexedMap<K, V, C = Plain, E: Env = StdEnv>(Arc<IndexedHandles<K, V, C, E>>);
+pub struct AsyncIndexedMap<K, V, C = Plain>(Arc<IndexedHandles<K, V, C>>);
 
-struct IndexedHandles<K, V, C, E: Env> {
+struct IndexedHandles<K, V, C> {
     /// Dropped first, so that it is never the last handle of a keyspace, which a task may not be able to drop.
-    blocking: IndexedMap<K, V, C, E>,
-    view: AsyncIndexedView<K, V, C, E>,
-    keyspace: AsyncKeyspace<E>,
+    blocking: IndexedMap<K, V, C>,
+    view: AsyncIndexedView<K, V, C>,
+    keyspace: AsyncKeyspace,
 }
 
-impl<K, V, C, E: Env> AsyncIndexedMap<K, V, C, E> {
-    pub(super) fn new(db: &AsyncDb<E>, blocking: IndexedMap<K, V, C, E>) -> Self {
+impl<K, V, C> AsyncIndexedMap<K, V, C> {
+    pub(super) fn new(db: &AsyncDb, blocking: IndexedMap<K, V, C>) -> Self {
         let keyspace = AsyncKeyspace::new(db, blocking.raw().rows.clone());
         let rows = AsyncMapView(MapView::new(Arc::clone(&blocking.context), AsyncView::clone(&keyspace)));
         let view = AsyncIndexedView { indexes: db.share(Arc::clone(&blocking.raw().set)), rows };
         AsyncIndexedMap(Arc::new(IndexedHandles { blocking, view, keyspace }))
     }
 
-    pub(super) fn keyspace(&self) -> &AsyncKeyspace<E> {
+    pub(super) fn keyspace(&self) -> &AsyncKeyspace {
         &self.0.keyspace
     }
 
-    fn maintained(&self) -> Option<SharedIndexes<E>> {
+    fn maintained(&self) -> Option<SharedIndexes> {
         Some(Arc::clone(&self.indexes))
     }
 }
 
-impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> AsyncIndexedMap<K, V, C> {
     /// Sets `key` to `value`, and removes any time to live.
     pub async fn put(
         &self,
@@ -118,17 +117,17 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
     }
 }
 
-impl<K, V, C, E: Env> AsyncMapHandle<E> for AsyncIndexedMap<K, V, C, E> {
-    type View = AsyncIndexedView<K, V, C, E>;
+impl<K, V, C> AsyncMapHandle for AsyncIndexedMap<K, V, C> {
+    type View = AsyncIndexedView<K, V, C>;
 
-    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View {
+    fn view_at(&self, snapshot: &AsyncSnapshot) -> Self::View {
         let rows = AsyncMapView(MapView::new(Arc::clone(&self.rows.0.context), snapshot.keyspace(self.keyspace())));
         AsyncIndexedView { indexes: Arc::clone(&self.indexes), rows }
     }
 }
 
-impl<K, V, C, E: Env> Deref for AsyncIndexedMap<K, V, C, E> {
-    type Target = AsyncIndexedView<K, V, C, E>;
+impl<K, V, C> Deref for AsyncIndexedMap<K, V, C> {
+    type Target = AsyncIndexedView<K, V, C>;
 
     fn deref(&self) -> &Self::Target {
         &self.0.view
@@ -136,19 +135,19 @@ impl<K, V, C, E: Env> Deref for AsyncIndexedMap<K, V, C, E> {
 }
 
 /// Returns the blocking handle, for use on a thread that may block, such as in [`AsyncDb::run`].
-impl<K, V, C, E: Env> AsRef<IndexedMap<K, V, C, E>> for AsyncIndexedMap<K, V, C, E> {
-    fn as_ref(&self) -> &IndexedMap<K, V, C, E> {
+impl<K, V, C> AsRef<IndexedMap<K, V, C>> for AsyncIndexedMap<K, V, C> {
+    fn as_ref(&self) -> &IndexedMap<K, V, C> {
         &self.0.blocking
     }
 }
 
-impl<K, V, C, E: Env> Clone for AsyncIndexedMap<K, V, C, E> {
+impl<K, V, C> Clone for AsyncIndexedMap<K, V, C> {
     fn clone(&self) -> Self {
         AsyncIndexedMap(Arc::clone(&self.0))
     }
 }
 
-impl<K, V, C, E: Env> fmt::Debug for AsyncIndexedMap<K, V, C, E> {
+impl<K, V, C> fmt::Debug for AsyncIndexedMap<K, V, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.view.fmt(f)
     }

@@ -4,12 +4,11 @@
 
 use super::{AsyncDb, AsyncIndexedMap, AsyncMap};
 use crate::base::Result;
-use crate::env::Env;
 use crate::typed::{AssembleMaps, Codec, Key, MapBuilder, MapDef, MapRequest, MapRequests, MapSet, MapTypes};
 use std::sync::Arc;
 
-impl<E: Env> AsyncDb<E> {
-    /// Prepares to open a map that may be stored at another version; see [`Engine::migrate`](crate::Engine::migrate).
+impl AsyncDb {
+    /// Prepares to open a map that may be stored at another version; see [`DB::migrate`](crate::DB::migrate).
     pub fn migrate<K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
@@ -17,11 +16,11 @@ impl<E: Env> AsyncDb<E> {
         MapBuilder::new(self, definition)
     }
 
-    /// Opens several maps, after upgrading all of them or none; see [`Engine::upgrade`](crate::Engine::upgrade).
+    /// Opens several maps, after upgrading all of them or none; see [`DB::upgrade`](crate::DB::upgrade).
     ///
     /// # Cancellation
     /// Work that has started runs to its end, or until the database is closed. The same call waits for it.
-    pub fn upgrade<S: MapSet<'static, Self, E>>(&self, maps: S) -> impl Future<Output = Result<S::Maps>> + Send {
+    pub fn upgrade<S: MapSet<'static, Self>>(&self, maps: S) -> impl Future<Output = Result<S::Maps>> + Send {
         let mut requests = MapRequests::default();
         let assemble = maps.declare(self, &mut requests);
         async move {
@@ -30,13 +29,13 @@ impl<E: Env> AsyncDb<E> {
         }
     }
 
-    /// Returns the version at which the map `name` is stored; see [`Engine::map_version`](crate::Engine::map_version).
+    /// Returns the version at which the map `name` is stored; see [`DB::map_version`](crate::DB::map_version).
     pub async fn map_version(&self, name: &str) -> Result<Option<u32>> {
         let name = name.to_owned();
         self.after_writes(move |db| db.map_version(&name)).await
     }
 
-    /// Deletes a map with its rows and indexes; see [`Engine::drop_map`](crate::Engine::drop_map).
+    /// Deletes a map with its rows and indexes; see [`DB::drop_map`](crate::DB::drop_map).
     ///
     /// It is ordered and [cancelled](super#cancellation) like a write.
     pub async fn drop_map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<bool> {
@@ -45,46 +44,42 @@ impl<E: Env> AsyncDb<E> {
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'static, &AsyncDb<E>, K, V, C, false> {
+impl<K: Key, V: 'static, C: Codec<V>> MapBuilder<'static, &AsyncDb, K, V, C, false> {
     /// Opens the map, after migrating it if its stored version differs. It fails like the blocking call.
     ///
     /// # Cancellation
     /// Work that has started runs to its end, or until the database is closed. The same call waits for it.
-    pub fn open(self) -> impl Future<Output = Result<AsyncMap<K, V, C, E>>> + Send {
+    pub fn open(self) -> impl Future<Output = Result<AsyncMap<K, V, C>>> + Send {
         let (db, request) = self.into_request();
         async move { Ok(AsyncMap::new(db, db.after_writes(move |db| request.open(db)).await?.typed())) }
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'static, &AsyncDb<E>, K, V, C, true> {
+impl<K: Key, V: 'static, C: Codec<V>> MapBuilder<'static, &AsyncDb, K, V, C, true> {
     /// Opens the map, after migrating it and building its indexes as necessary. It fails like the blocking call.
     ///
     /// # Cancellation
     /// Work that has started runs to its end, or until the database is closed. The same call waits for it.
-    pub fn open(self) -> impl Future<Output = Result<AsyncIndexedMap<K, V, C, E>>> + Send {
+    pub fn open(self) -> impl Future<Output = Result<AsyncIndexedMap<K, V, C>>> + Send {
         let (db, request) = self.into_request();
         async move { Ok(AsyncIndexedMap::new(db, db.after_writes(move |db| request.open(db)).await?.indexed())) }
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapSet<'static, AsyncDb<E>, E>
-    for MapBuilder<'static, &AsyncDb<E>, K, V, C, false>
-{
-    type Maps = AsyncMap<K, V, C, E>;
+impl<K: Key, V: 'static, C: Codec<V>> MapSet<'static, AsyncDb> for MapBuilder<'static, &AsyncDb, K, V, C, false> {
+    type Maps = AsyncMap<K, V, C>;
 
-    fn declare(self, db: &AsyncDb<E>, requests: &mut MapRequests<'static>) -> AssembleMaps<AsyncDb<E>, E, Self::Maps> {
+    fn declare(self, db: &AsyncDb, requests: &mut MapRequests<'static>) -> AssembleMaps<AsyncDb, Self::Maps> {
         let (own_db, request) = self.into_request();
         requests.push(request, Arc::ptr_eq(&db.engine.writes, &own_db.engine.writes));
         Box::new(|db, opened| AsyncMap::new(db, opened.take().typed()))
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapSet<'static, AsyncDb<E>, E>
-    for MapBuilder<'static, &AsyncDb<E>, K, V, C, true>
-{
-    type Maps = AsyncIndexedMap<K, V, C, E>;
+impl<K: Key, V: 'static, C: Codec<V>> MapSet<'static, AsyncDb> for MapBuilder<'static, &AsyncDb, K, V, C, true> {
+    type Maps = AsyncIndexedMap<K, V, C>;
 
-    fn declare(self, db: &AsyncDb<E>, requests: &mut MapRequests<'static>) -> AssembleMaps<AsyncDb<E>, E, Self::Maps> {
+    fn declare(self, db: &AsyncDb, requests: &mut MapRequests<'static>) -> AssembleMaps<AsyncDb, Self::Maps> {
         let (own_db, request) = self.into_request();
         requests.push(request, Arc::ptr_eq(&db.engine.writes, &own_db.engine.writes));
         Box::new(|db, opened| AsyncIndexedMap::new(db, opened.take().indexed()))

@@ -2,7 +2,6 @@
 
 use super::{AsyncView, Scan};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::ByteRange;
 use crate::lsm::db_iter::Bounds;
 use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView, Plain, prefix_range};
@@ -16,10 +15,10 @@ use std::time::Duration;
 /// [`AsyncSnapshot::map`](super::AsyncSnapshot::map) returns that of an earlier one.
 ///
 /// Each call fails like the blocking one on [`MapView`]. Cancelling any of them has no effect.
-pub struct AsyncMapView<K, V, C = Plain, E: Env = StdEnv>(pub(super) MapView<K, V, C, AsyncView<E>>);
+pub struct AsyncMapView<K, V, C = Plain>(pub(super) MapView<K, V, C, AsyncView>);
 
-impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
-    pub(super) fn new(map: &Map<K, V, C, E>, raw: AsyncView<E>) -> Self {
+impl<K, V, C> AsyncMapView<K, V, C> {
+    pub(super) fn new(map: &Map<K, V, C>, raw: AsyncView) -> Self {
         AsyncMapView(MapView::new(Arc::clone(&map.context), raw))
     }
 
@@ -29,7 +28,7 @@ impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
     }
 }
 
-impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> AsyncMapView<K, V, C> {
     /// Returns the value of `key`.
     pub async fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
         let key = KeyWriter::of(key);
@@ -53,27 +52,27 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
     }
 
     /// Scans all entries in key order.
-    pub fn iter(&self) -> Scan<(K, V), E> {
+    pub fn iter(&self) -> Scan<(K, V)> {
         self.scan(..)
     }
 
     /// Scans the entries whose keys are in `range`.
-    pub fn range(&self, range: impl KeyRange<K>) -> Scan<(K, V), E> {
+    pub fn range(&self, range: impl KeyRange<K>) -> Scan<(K, V)> {
         self.scan(range.encode_bounds())
     }
 
     /// Scans the entries whose keys start with `prefix`, such as `&(7,)` for `(u64, u64)` keys.
-    pub fn prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Scan<(K, V), E> {
+    pub fn prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Scan<(K, V)> {
         self.scan(prefix_range(prefix))
     }
 
     /// Scans the entries whose keys start with a prefix in `range`, such as `(3,)..=(5,)` for `(u64, u64)` keys.
-    pub fn prefix_range<P: KeyPrefix<K>>(&self, range: impl RangeBounds<P>) -> Scan<(K, V), E> {
+    pub fn prefix_range<P: KeyPrefix<K>>(&self, range: impl RangeBounds<P>) -> Scan<(K, V)> {
         self.scan(encode_prefixes(&range).into_range())
     }
 
     /// Scans the entries whose keys are greater than `key`. Use it to continue after a page.
-    pub fn after(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Scan<(K, V), E> {
+    pub fn after(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Scan<(K, V)> {
         self.iter().after(key)
     }
 
@@ -103,18 +102,18 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
         entry.map(|(key, value)| decode_entry::<K, V, C>(&self.0.context, &key, &value)).transpose()
     }
 
-    fn scan(&self, range: impl ByteRange) -> Scan<(K, V), E> {
+    fn scan(&self, range: impl ByteRange) -> Scan<(K, V)> {
         self.0.raw().range(range).typed::<K, V, C>(Arc::clone(&self.0.context))
     }
 }
 
-impl<K, V, C, E: Env> Clone for AsyncMapView<K, V, C, E> {
+impl<K, V, C> Clone for AsyncMapView<K, V, C> {
     fn clone(&self) -> Self {
         AsyncMapView(self.0.clone())
     }
 }
 
-impl<K, V, C, E: Env> fmt::Debug for AsyncMapView<K, V, C, E> {
+impl<K, V, C> fmt::Debug for AsyncMapView<K, V, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

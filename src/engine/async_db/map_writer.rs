@@ -6,25 +6,24 @@ use super::map_index_view::SharedIndexes;
 use super::{AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::blocking::OnCancel;
-use crate::env::Env;
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Lifetime, Transaction, TransactionOptions};
 use crate::typed::{Codec, Key, KeyWriter, MapContext, RowBounds, RowWriter};
 use std::sync::Arc;
 
-pub(super) struct AsyncRowWriter<'a, E: Env> {
-    rows: &'a AsyncView<E>,
+pub(super) struct AsyncRowWriter<'a> {
+    rows: &'a AsyncView,
     context: Arc<MapContext>,
-    indexes: Option<SharedIndexes<E>>,
+    indexes: Option<SharedIndexes>,
 }
 
-impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
-    pub(super) fn row_writer(&self, indexes: Option<SharedIndexes<E>>) -> AsyncRowWriter<'_, E> {
+impl<K, V, C> AsyncMapView<K, V, C> {
+    pub(super) fn row_writer(&self, indexes: Option<SharedIndexes>) -> AsyncRowWriter<'_> {
         AsyncRowWriter { rows: self.0.raw(), context: Arc::clone(&self.0.context), indexes }
     }
 }
 
-impl<E: Env> AsyncRowWriter<'_, E> {
+impl AsyncRowWriter<'_> {
     pub(super) async fn put(self, key: KeyWriter, value: Vec<u8>, lifetime: Lifetime) -> Result<()> {
         self.run(key.as_ref().len() + value.len(), move |writer| writer.put(&key, &value, lifetime)).await
     }
@@ -52,11 +51,11 @@ impl<E: Env> AsyncRowWriter<'_, E> {
     async fn run<T: Send + 'static>(
         self,
         bytes: usize,
-        mut write: impl FnMut(RowWriter<'_, E>) -> Result<T> + Send + 'static,
+        mut write: impl FnMut(RowWriter<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let AsyncRowWriter { rows: view, context, indexes } = self;
         let rows = Arc::clone(&view.source.keyspace);
-        let mut body = move |transaction: &mut Transaction<E>| {
+        let mut body = move |transaction: &mut Transaction| {
             // The context makes the write count as a handle of the map even after its future is dropped.
             let context = &*context;
             let indexes = indexes.as_deref().map(|indexes| &***indexes);

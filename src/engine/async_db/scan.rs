@@ -4,11 +4,10 @@ use super::AsyncView;
 use super::chunk::{ChunkedScan, ScanPlan, ScanRow};
 use crate::base::Result;
 use crate::blocking::{YieldBudget, poll_again};
-use crate::env::{Env, StdEnv};
 use crate::lsm::Entry;
 use crate::lsm::db_iter::Bounds;
-use crate::planted;
 use crate::typed::{Codec, EncodeKey, Key, KeyWriter, MapContext, decode_entry, decode_key};
+use aidb_env::planted;
 use futures_core::Stream;
 use std::collections::VecDeque;
 use std::fmt;
@@ -46,8 +45,8 @@ pub(super) type DecodeRow<T> = fn(&MapContext, ScanRow<'_>) -> Result<T>;
 /// # }
 /// ```
 #[must_use = "streams do nothing unless polled"]
-pub struct Scan<T, E: Env = StdEnv> {
-    rows: ChunkedScan<E>,
+pub struct Scan<T> {
+    rows: ChunkedScan,
     map: Arc<MapContext>,
     decode: DecodeRow<T>,
     /// Items that `next_page` has collected but not returned.
@@ -55,7 +54,7 @@ pub struct Scan<T, E: Env = StdEnv> {
     budget: YieldBudget,
 }
 
-impl<T, E: Env> Scan<T, E> {
+impl<T> Scan<T> {
     /// Returns the next item, or `None` at the end. Cancelling it loses nothing.
     pub async fn next(&mut self) -> Option<Result<T>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
@@ -66,7 +65,7 @@ impl<T, E: Env> Scan<T, E> {
     /// # Errors
     /// The first error that the scan runs into. The items before it are kept for the next call.
     pub async fn next_page(&mut self, limit: usize) -> Result<Vec<T>> {
-        planted!(self.rows.env(), "async_cancelled_page_lost" => self.page.clear());
+        planted!("async_cancelled_page_lost" => self.page.clear());
         while self.page.len() < limit {
             let Some(item) = poll_fn(|context| self.poll_row(context)).await else { break };
             self.page.push_back(item?);
@@ -97,7 +96,7 @@ impl<T, E: Env> Scan<T, E> {
         self
     }
 
-    pub(super) fn decode_with<U>(self, decode: DecodeRow<U>) -> Scan<U, E> {
+    pub(super) fn decode_with<U>(self, decode: DecodeRow<U>) -> Scan<U> {
         Scan { rows: self.rows, map: self.map, decode, page: VecDeque::new(), budget: self.budget }
     }
 
@@ -119,7 +118,7 @@ impl<T, E: Env> Scan<T, E> {
 }
 
 /// # Scans of a typed map
-impl<K: Key, V, E: Env> Scan<(K, V), E> {
+impl<K: Key, V> Scan<(K, V)> {
     /// Keeps only the keys greater than `key`, without reading the others. Use it to continue after a page.
     pub fn after(self, key: &(impl EncodeKey<K> + ?Sized)) -> Self {
         self.configure(|plan| plan.bounds.start_at(KeyWriter::of(key).as_ref(), false))
@@ -131,14 +130,14 @@ impl<K: Key, V, E: Env> Scan<(K, V), E> {
     }
 
     /// Returns only the keys. Values are neither loaded nor decoded.
-    pub fn keys(self) -> Scan<K, E> {
+    pub fn keys(self) -> Scan<K> {
         self.configure(|plan| plan.keys_only = true).decode_with(|map, row| decode_key(map, row.key))
     }
 }
 
 /// # Scans of an untyped keyspace
-impl<E: Env> Scan<Entry, E> {
-    pub(super) fn new(view: AsyncView<E>, bounds: Bounds) -> Self {
+impl Scan<Entry> {
+    pub(super) fn new(view: AsyncView, bounds: Bounds) -> Self {
         Scan {
             rows: ChunkedScan::new(view, bounds),
             map: Arc::default(),
@@ -148,7 +147,7 @@ impl<E: Env> Scan<Entry, E> {
         }
     }
 
-    pub(super) fn typed<K: Key, V, C: Codec<V>>(self, map: Arc<MapContext>) -> Scan<(K, V), E> {
+    pub(super) fn typed<K: Key, V, C: Codec<V>>(self, map: Arc<MapContext>) -> Scan<(K, V)> {
         self.of_map(map).decode_with(|map, row| decode_entry::<K, V, C>(map, row.key, row.value()))
     }
 
@@ -163,14 +162,14 @@ impl<E: Env> Scan<Entry, E> {
     }
 
     /// Returns only the keys, without loading the values.
-    pub fn keys(self) -> Scan<Vec<u8>, E> {
+    pub fn keys(self) -> Scan<Vec<u8>> {
         self.configure(|plan| plan.keys_only = true).decode_with(|_, row| Ok(row.key.to_vec()))
     }
 }
 
-impl<T, E: Env> Unpin for Scan<T, E> {}
+impl<T> Unpin for Scan<T> {}
 
-impl<T, E: Env> Stream for Scan<T, E> {
+impl<T> Stream for Scan<T> {
     type Item = Result<T>;
 
     #[inline]
@@ -182,7 +181,7 @@ impl<T, E: Env> Stream for Scan<T, E> {
     }
 }
 
-impl<T, E: Env> fmt::Debug for Scan<T, E> {
+impl<T> fmt::Debug for Scan<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Scan").finish_non_exhaustive()
     }

@@ -2,7 +2,6 @@
 
 use super::{AsyncKeyspace, AsyncMap, AsyncMapView, AsyncView};
 use crate::blocking::Deferred;
-use crate::env::{Env, StdEnv};
 use crate::lsm::Snapshot;
 use std::sync::Arc;
 
@@ -10,21 +9,21 @@ use std::sync::Arc;
 ///
 /// Compaction keeps the versions that a snapshot sees, so drop it when you are done.
 #[derive(Clone, Debug)]
-pub struct AsyncSnapshot<E: Env = StdEnv>(pub(super) Arc<Deferred<Snapshot<E>, E>>);
+pub struct AsyncSnapshot(pub(super) Arc<Deferred<Snapshot>>);
 
 /// An [`AsyncMap`] or an [`AsyncIndexedMap`](super::AsyncIndexedMap), so that a snapshot takes both.
-pub trait AsyncMapHandle<E: Env> {
+pub trait AsyncMapHandle {
     /// The reads of the map.
     type View;
 
     #[doc(hidden)]
-    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View;
+    fn view_at(&self, snapshot: &AsyncSnapshot) -> Self::View;
 }
 
-impl<K, V, C, E: Env> AsyncMapHandle<E> for AsyncMap<K, V, C, E> {
-    type View = AsyncMapView<K, V, C, E>;
+impl<K, V, C> AsyncMapHandle for AsyncMap<K, V, C> {
+    type View = AsyncMapView<K, V, C>;
 
-    fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> Self::View {
+    fn view_at(&self, snapshot: &AsyncSnapshot) -> Self::View {
         AsyncMapView::new(self.as_ref(), snapshot.keyspace(self.raw()))
     }
 }
@@ -32,10 +31,10 @@ impl<K, V, C, E: Env> AsyncMapHandle<E> for AsyncMap<K, V, C, E> {
 // These stand in for the coercions that a generic argument does not get.
 macro_rules! pointers_to_handles {
     ($($pointer:ty),*) => {$(
-        impl<M: AsyncMapHandle<E>, E: Env> AsyncMapHandle<E> for $pointer {
+        impl<M: AsyncMapHandle> AsyncMapHandle for $pointer {
             type View = M::View;
 
-            fn view_at(&self, snapshot: &AsyncSnapshot<E>) -> M::View {
+            fn view_at(&self, snapshot: &AsyncSnapshot) -> M::View {
                 M::view_at(self, snapshot)
             }
         }
@@ -44,14 +43,14 @@ macro_rules! pointers_to_handles {
 
 pointers_to_handles!(&M, Arc<M>);
 
-impl<E: Env> AsyncSnapshot<E> {
+impl AsyncSnapshot {
     /// Returns `map` and any indexes as they were when the snapshot was taken.
-    pub fn map<M: AsyncMapHandle<E>>(&self, map: &M) -> M::View {
+    pub fn map<M: AsyncMapHandle>(&self, map: &M) -> M::View {
         map.view_at(self)
     }
 
     /// Returns `keyspace` as it was when the snapshot was taken.
-    pub fn keyspace(&self, keyspace: &AsyncKeyspace<E>) -> AsyncView<E> {
+    pub fn keyspace(&self, keyspace: &AsyncKeyspace) -> AsyncView {
         let mut view = AsyncView::clone(keyspace);
         view.source.snapshot = Some(Arc::clone(&self.0));
         view

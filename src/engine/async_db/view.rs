@@ -3,9 +3,9 @@
 use super::{AsyncDb, Scan};
 use crate::base::Result;
 use crate::blocking::{Deferred, JobFuture, yield_now};
-use crate::env::{Env, StdEnv};
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, Cursor, Entry, Keyspace, Snapshot, TreeReader, Value};
+use aidb_env::threads;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,31 +14,31 @@ use std::time::Duration;
 ///
 /// Each call fails like the blocking one on [`Keyspace`]. Cancelling any of them has no effect.
 #[derive(Clone, Debug)]
-pub struct AsyncView<E: Env = StdEnv> {
-    pub(super) source: ReadSource<E>,
-    pub(super) db: AsyncDb<E>,
+pub struct AsyncView {
+    pub(super) source: ReadSource,
+    pub(super) db: AsyncDb,
 }
 
 /// A keyspace, and the snapshot at which it is read.
 #[derive(Clone, Debug)]
-pub(super) struct ReadSource<E: Env> {
-    pub(super) keyspace: Arc<Deferred<Keyspace<E>, E>>,
-    pub(super) snapshot: Option<Arc<Deferred<Snapshot<E>, E>>>,
+pub(super) struct ReadSource {
+    pub(super) keyspace: Arc<Deferred<Keyspace>>,
+    pub(super) snapshot: Option<Arc<Deferred<Snapshot>>>,
 }
 
-impl<E: Env> ReadSource<E> {
+impl ReadSource {
     #[inline]
-    pub(super) fn reader(&self) -> Result<TreeReader<'_, E>> {
+    pub(super) fn reader(&self) -> Result<TreeReader<'_>> {
         self.keyspace.reader_at(self.snapshot())
     }
 
     #[inline]
-    pub(super) fn snapshot(&self) -> Option<&Snapshot<E>> {
+    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_deref().map(|snapshot| &**snapshot)
     }
 }
 
-impl<E: Env> AsyncView<E> {
+impl AsyncView {
     /// Returns the name of the keyspace, which is empty for the default one.
     pub fn name(&self) -> &str {
         self.source.keyspace.name()
@@ -80,29 +80,29 @@ impl<E: Env> AsyncView<E> {
     }
 
     /// Scans all entries in key order.
-    pub fn iter(&self) -> Scan<Entry, E> {
+    pub fn iter(&self) -> Scan<Entry> {
         self.range(..)
     }
 
     /// Scans the entries whose keys are in `range`.
-    pub fn range(&self, range: impl ByteRange) -> Scan<Entry, E> {
+    pub fn range(&self, range: impl ByteRange) -> Scan<Entry> {
         Scan::new(self.clone(), Bounds::from_range::<&[u8]>(&range.byte_bounds()))
     }
 
     /// Scans the entries whose keys start with `prefix`.
-    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<Entry, E> {
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<Entry> {
         Scan::new(self.clone(), Bounds::from_prefix(prefix.as_ref()))
     }
 
     /// Scans the entries whose keys are greater than `key`. Use it to continue after a page.
-    pub fn after(&self, key: impl AsRef<[u8]>) -> Scan<Entry, E> {
+    pub fn after(&self, key: impl AsRef<[u8]>) -> Scan<Entry> {
         self.iter().after(key)
     }
 
     /// Looks `key` up on the calling task. Returns `None` if a worker thread has to do it.
     #[inline]
     async fn get_cached(&self, key: &[u8]) -> Option<Option<Value>> {
-        if !self.db.env().may_block() {
+        if !threads::may_block() {
             return None;
         }
         let budget = self.db.engine.budget();
@@ -128,7 +128,7 @@ impl<E: Env> AsyncView<E> {
         &self,
         read: impl FnOnce() -> Option<Option<(Value, Value)>>,
     ) -> Option<Option<(Value, Value)>> {
-        if !self.db.env().may_block() {
+        if !threads::may_block() {
             return None;
         }
         let budget = self.db.engine.budget();
@@ -141,8 +141,8 @@ impl<E: Env> AsyncView<E> {
     /// Runs `read` on a worker thread.
     pub(super) fn read<R: Send + 'static>(
         &self,
-        read: impl FnOnce(TreeReader<'_, E>) -> Result<R> + Send + 'static,
-    ) -> JobFuture<R, E> {
+        read: impl FnOnce(TreeReader<'_>) -> Result<R> + Send + 'static,
+    ) -> JobFuture<R> {
         let source = self.source.clone();
         self.db.engine.calls.call(move || read(source.reader()?))
     }

@@ -4,7 +4,6 @@ use super::{AsyncIndexedMap, AsyncKeyspace, AsyncMap, AsyncSnapshot};
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::blocking::{OnCancel, YieldBudget, poll_again};
-use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, Delivery, Subscription, Value};
 use crate::typed::{Codec, EventDecoder, Key, KeyPrefix, KeyRange, WatchEvent, prefix_range};
@@ -71,16 +70,16 @@ impl<K, V> fmt::Debug for AsyncWatcher<K, V> {
     }
 }
 
-impl<E: Env> AsyncKeyspace<E> {
+impl AsyncKeyspace {
     /// Returns a snapshot with all earlier writes, and a stream of every later change to the keys in `range`.
     ///
     /// Cancelling it has no effect.
-    pub async fn watch(&self, range: impl ByteRange) -> Result<(AsyncSnapshot<E>, AsyncWatcher)> {
+    pub async fn watch(&self, range: impl ByteRange) -> Result<(AsyncSnapshot, AsyncWatcher)> {
         self.start_watch(range, EventDecoder::untyped()).await
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
-    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<(AsyncSnapshot<E>, AsyncWatcher)> {
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<(AsyncSnapshot, AsyncWatcher)> {
         self.watch(Bounds::from_prefix(prefix.as_ref()).into_range()).await
     }
 
@@ -88,13 +87,13 @@ impl<E: Env> AsyncKeyspace<E> {
         &self,
         range: impl ByteRange,
         decoder: EventDecoder<K, V>,
-    ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+    ) -> Result<(AsyncSnapshot, AsyncWatcher<K, V>)> {
         let bounds = Bounds::from_range::<&[u8]>(&range.byte_bounds());
         let (snapshot, subscription) = self.subscribe(bounds).await?;
         Ok((snapshot, AsyncWatcher { subscription, decoder, budget: YieldBudget::default() }))
     }
 
-    async fn subscribe(&self, bounds: Bounds) -> Result<(AsyncSnapshot<E>, Subscription)> {
+    async fn subscribe(&self, bounds: Bounds) -> Result<(AsyncSnapshot, Subscription)> {
         let keyspace = self.as_ref().clone();
         let watched = bounds.clone();
         let job =
@@ -112,11 +111,11 @@ impl<E: Env> AsyncKeyspace<E> {
     }
 }
 
-impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> AsyncMap<K, V, C> {
     /// Returns a snapshot with all earlier writes, and a stream of every later change to the keys in `range`.
     ///
     /// Cancelling it has no effect.
-    pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+    pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot, AsyncWatcher<K, V>)> {
         self.raw().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 
@@ -124,16 +123,16 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
     pub async fn watch_prefix(
         &self,
         prefix: &(impl KeyPrefix<K> + ?Sized),
-    ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+    ) -> Result<(AsyncSnapshot, AsyncWatcher<K, V>)> {
         self.raw().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 }
 
-impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> AsyncIndexedMap<K, V, C> {
     /// Returns a snapshot with all earlier writes, and a stream of every later change to the keys in `range`.
     ///
     /// Cancelling it has no effect.
-    pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+    pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot, AsyncWatcher<K, V>)> {
         self.keyspace().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 
@@ -141,7 +140,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
     pub async fn watch_prefix(
         &self,
         prefix: &(impl KeyPrefix<K> + ?Sized),
-    ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+    ) -> Result<(AsyncSnapshot, AsyncWatcher<K, V>)> {
         self.keyspace().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 }

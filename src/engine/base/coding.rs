@@ -154,7 +154,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads a slice that is prefixed with its length as a varint.
-    #[inline]
+    #[inline(always)]
     pub fn slice(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.varint()?).ok()?;
         self.take(len)

@@ -1,6 +1,6 @@
-//! Layer 0: primitives shared by all other layers, with no dependency on any of them.
+//! Layer 1: primitives shared by all higher layers.
 //!
-//! Byte codecs, checksums, key types, the crate's error and the common limits. No I/O, no clock, no locks.
+//! Byte codecs, checksums, key types, the crate's error and the common limits.
 
 pub mod checksum;
 pub mod coding;
@@ -8,6 +8,7 @@ pub mod concat_map;
 pub mod error;
 pub mod export_guard;
 pub mod exposition;
+pub mod file_check;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub mod hash;

@@ -4,7 +4,6 @@
 //! the wakeup to its scheduler, which never runs while another executor's `block_on` is nested in a task.
 
 use crate::blocking::knobs;
-use crate::env::CurrentEnv;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
@@ -26,7 +25,7 @@ impl YieldBudget {
     /// Returns true if the task should yield before its next read, and then starts a new count.
     #[inline]
     pub(crate) fn should_yield(&self) -> bool {
-        let is_spent = knobs::READS_PER_YIELD.is_reached(&CurrentEnv, self.0.load(Ordering::Relaxed));
+        let is_spent = knobs::READS_PER_YIELD.is_reached(self.0.load(Ordering::Relaxed));
         if is_spent {
             self.0.store(0, Ordering::Relaxed);
         }
@@ -38,7 +37,7 @@ impl YieldBudget {
 #[repr(align(64))]
 struct Stripe(YieldBudget);
 
-/// One budget per [thread lane](crate::env::Env::lane), so that threads do not contend.
+/// One budget per [thread lane](aidb_env::threads::lane), so that threads do not contend.
 #[derive(Default)]
 pub(super) struct LaneBudgets([Stripe; STRIPES]);
 

@@ -1,17 +1,17 @@
 //! [`Deferred`]: lets an async task own a value whose destructor uses the environment.
 
-use crate::env::Env;
+use aidb_env::{Env, threads};
 use std::fmt;
 use std::ops::Deref;
 
-/// A value that is dropped on a worker thread if its owner [may not block](Env::may_block), and in place otherwise.
-pub(crate) struct Deferred<T: Send + 'static, E: Env> {
+/// A value that is dropped on a worker thread if its owner [may not block](aidb_env::threads::may_block), and in place otherwise.
+pub(crate) struct Deferred<T: Send + 'static> {
     value: Option<T>,
-    env: E,
+    env: Env,
 }
 
-impl<T: Send + 'static, E: Env> Deferred<T, E> {
-    pub(crate) fn new(env: &E, value: T) -> Deferred<T, E> {
+impl<T: Send + 'static> Deferred<T> {
+    pub(crate) fn new(env: &Env, value: T) -> Deferred<T> {
         Deferred { value: Some(value), env: env.clone() }
     }
 
@@ -20,7 +20,7 @@ impl<T: Send + 'static, E: Env> Deferred<T, E> {
     }
 }
 
-impl<T: Send + 'static, E: Env> Deref for Deferred<T, E> {
+impl<T: Send + 'static> Deref for Deferred<T> {
     type Target = T;
 
     #[inline]
@@ -29,10 +29,10 @@ impl<T: Send + 'static, E: Env> Deref for Deferred<T, E> {
     }
 }
 
-impl<T: Send + 'static, E: Env> Drop for Deferred<T, E> {
+impl<T: Send + 'static> Drop for Deferred<T> {
     fn drop(&mut self) {
         if let Some(value) = self.value.take()
-            && !self.env.may_block()
+            && !threads::may_block()
         {
             // If no thread starts, the value is dropped with the job.
             let _ = self.env.spawn_blocking(Box::new(move || drop(value)));
@@ -40,7 +40,7 @@ impl<T: Send + 'static, E: Env> Drop for Deferred<T, E> {
     }
 }
 
-impl<T: fmt::Debug + Send + 'static, E: Env> fmt::Debug for Deferred<T, E> {
+impl<T: fmt::Debug + Send + 'static> fmt::Debug for Deferred<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         T::fmt(self, f)
     }

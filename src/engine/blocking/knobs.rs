@@ -1,6 +1,6 @@
-//! The thresholds of the `async` APIs that the simulator lowers; see `crate::env::knob::Knob`.
+//! The thresholds of the `async` APIs that the simulator lowers; see `aidb_env::knob::Knob`.
 
-crate::declare_knobs! {
+aidb_env::declare_knobs! {
     /// Maximum number of parallel calls per database, which is enough to fill the queue of an SSD.
     THREADS_MAX: usize = "async.threads", 32, min 1;
     /// Limit on the queued bytes of `OnCancel::RunIfRoom` jobs whose futures were dropped. All other queued bytes

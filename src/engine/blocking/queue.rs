@@ -13,10 +13,9 @@ use super::{Deferred, poll_again};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::blocking::knobs;
-use crate::env::{Env, Mutex, StdEnv, ThreadMark};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, ThreadMark, hooks};
 use futures_channel::oneshot;
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub(crate) enum OnCancel {
     RunIfRoom,
 }
 
-/// Tells the simulator, through [`Env::observe`], whose calls a worker is running. An ID is unique among queued jobs.
+/// Tells the simulator, through `hooks::observe`, whose calls a worker is running. An ID is unique among queued jobs.
 #[derive(Clone, Copy)]
 pub enum JobEvent {
     /// The caller has queued a job.
@@ -67,12 +66,12 @@ struct Waiting {
     workers: usize,
 }
 
-pub(crate) struct JobQueue<E: Env> {
-    pub(crate) env: E,
+pub(crate) struct JobQueue {
+    pub(crate) env: Env,
     waiting: parking_lot::Mutex<Waiting>,
     workers_max: usize,
     /// In an ordered queue, the lock that is held while a group runs.
-    running: Option<Mutex<E, ()>>,
+    running: Option<Mutex<()>>,
     /// The ID after that of the last cancelled job, or 0 once that job is known to have finished.
     cancelled_end: AtomicU64,
     /// Threads with this mark cannot submit jobs. 0 if all can.
@@ -81,8 +80,8 @@ pub(crate) struct JobQueue<E: Env> {
     paused_clock: PausedClock,
 }
 
-impl<E: Env> JobQueue<E> {
-    pub(super) fn parallel(env: E, workers_max: usize) -> JobQueue<E> {
+impl JobQueue {
+    pub(super) fn parallel(env: Env, workers_max: usize) -> JobQueue {
         JobQueue {
             env,
             waiting: Default::default(),
@@ -95,15 +94,15 @@ impl<E: Env> JobQueue<E> {
         }
     }
 
-    pub(super) fn ordered(env: E) -> JobQueue<E> {
-        JobQueue { running: Some(Mutex::<E, _>::new(())), ..JobQueue::parallel(env, 1) }
+    pub(super) fn ordered(env: Env) -> JobQueue {
+        JobQueue { running: Some(Mutex::new(())), ..JobQueue::parallel(env, 1) }
     }
 
     /// Queues a one-step job that is skipped if it is cancelled.
     pub(crate) fn call<R: Send + 'static>(
         self: &Arc<Self>,
         call: impl FnOnce() -> Result<R> + Send + 'static,
-    ) -> JobFuture<R, E> {
+    ) -> JobFuture<R> {
         self.submit(0, OnCancel::Skip, call, Ok)
     }
 
@@ -114,16 +113,16 @@ impl<E: Env> JobQueue<E> {
         on_cancel: OnCancel,
         apply: impl FnOnce() -> Result<A> + Send + 'static,
         finish: impl FnOnce(A) -> Result<R> + Send + 'static,
-    ) -> JobFuture<R, E> {
+    ) -> JobFuture<R> {
         const WHO: &str = "an async call";
         let (sender, receiver) = oneshot::channel();
-        if ThreadMark::is_set(&self.env, self.rejected_mark.load(Ordering::Relaxed)) {
+        if ThreadMark::is_set(self.rejected_mark.load(Ordering::Relaxed)) {
             let _ = sender.send(Deferred::new(&self.env, Err(Error::write_in_closure())));
             return JobFuture { queue: Arc::clone(self), id: None, must_yield: false, receiver };
         }
 
         // The simulator schedules tasks and workers itself, and owns the clock.
-        let is_system = <dyn Any>::is::<StdEnv>(&self.env);
+        let is_system = !aidb_env::simulation::is_running();
         #[cfg(feature = "async")]
         let clock_hold = if is_system { self.paused_clock.hold() } else { None };
 
@@ -151,13 +150,13 @@ impl<E: Env> JobQueue<E> {
     }
 
     fn push(self: &Arc<Self>, job: QueuedJob) -> u64 {
-        self.env.observe(&JobEvent::Submitted((&raw const *job.apply).addr()));
+        hooks::observe(&JobEvent::Submitted((&raw const *job.apply).addr()));
         let mut waiting = self.waiting.lock();
         let id = waiting.next_id;
         waiting.next_id += 1;
         waiting.jobs.insert(id, job);
 
-        knobs::THREADS_MAX.record(&self.env, self.running.is_none() && waiting.workers >= self.workers_max);
+        knobs::THREADS_MAX.record(self.running.is_none() && waiting.workers >= self.workers_max);
         if waiting.workers < self.workers_max {
             waiting.workers += 1;
             drop(waiting);
@@ -175,10 +174,10 @@ impl<E: Env> JobQueue<E> {
 
         match job.on_cancel {
             OnCancel::Run => {}
-            OnCancel::RunIfRoom if !knobs::CANCELLED_BYTES_MAX.is_reached(&self.env, *cancelled_bytes) => {
+            OnCancel::RunIfRoom if !knobs::CANCELLED_BYTES_MAX.is_reached(*cancelled_bytes) => {
                 job.is_cancelled = true;
                 *cancelled_bytes += job.bytes;
-                planted!(self.env, "async_cancelled_write_overtaken" => if let Some(job) = jobs.remove(&id) {
+                planted!("async_cancelled_write_overtaken" => if let Some(job) = jobs.remove(&id) {
                     jobs.insert(id + (1 << 32), job);
                 });
             }
@@ -202,13 +201,13 @@ impl<E: Env> JobQueue<E> {
     /// Runs the next group of jobs with IDs below `end`. Returns false if there were none.
     fn run_group(&self, end: u64) -> bool {
         let running = self.running.as_ref().map(|running| running.lock());
-        let group = self.take_group(end, if running.is_some() { knobs::GROUP_BYTES_MAX.get(&self.env) } else { 1 });
+        let group = self.take_group(end, if running.is_some() { knobs::GROUP_BYTES_MAX.get() } else { 1 });
         for apply in &group {
-            self.env.observe(&JobEvent::Started((&raw const **apply).addr()));
+            hooks::observe(&JobEvent::Started((&raw const **apply).addr()));
         }
         let applied: Vec<FinishStep> = group.into_iter().map(|apply| apply()).collect();
         let finished: Vec<ReplyStep> = applied.into_iter().map(|finish| finish()).collect();
-        self.env.observe(&JobEvent::Finished);
+        hooks::observe(&JobEvent::Finished);
 
         // An unclaimed result may own the last handle, whose destructor takes this lock.
         drop(running);
@@ -233,14 +232,14 @@ impl<E: Env> JobQueue<E> {
             bytes += job.bytes;
             group.push(job.apply);
         }
-        knobs::GROUP_BYTES_MAX.record(&self.env, self.running.is_some() && bytes >= bytes_max);
+        knobs::GROUP_BYTES_MAX.record(self.running.is_some() && bytes >= bytes_max);
         group
     }
 }
 
 /// One of the workers that [`Waiting::workers`] counts. However it ends, no job is left waiting forever.
-struct Worker<E: Env> {
-    queue: Arc<JobQueue<E>>,
+struct Worker {
+    queue: Arc<JobQueue>,
     phase: WorkerPhase,
 }
 
@@ -250,8 +249,8 @@ enum WorkerPhase {
     Done,
 }
 
-impl<E: Env> Worker<E> {
-    fn spawn(queue: &Arc<JobQueue<E>>) {
+impl Worker {
+    fn spawn(queue: &Arc<JobQueue>) {
         let worker = Worker { queue: Arc::clone(queue), phase: WorkerPhase::Starting };
         // The worker's destructor handles a failure.
         let _ = queue.env.spawn_blocking(Box::new(move || worker.run()));
@@ -271,7 +270,7 @@ impl<E: Env> Worker<E> {
     }
 }
 
-impl<E: Env> Drop for Worker<E> {
+impl Drop for Worker {
     fn drop(&mut self) {
         match self.phase {
             WorkerPhase::Done => {}
@@ -294,15 +293,15 @@ impl<E: Env> Drop for Worker<E> {
 
 /// The result of a job that is already queued. Dropping it cancels the job.
 #[must_use]
-pub(crate) struct JobFuture<R: Send + 'static, E: Env> {
-    queue: Arc<JobQueue<E>>,
+pub(crate) struct JobFuture<R: Send + 'static> {
+    queue: Arc<JobQueue>,
     /// `None` once the result has arrived.
     id: Option<u64>,
     must_yield: bool,
-    receiver: oneshot::Receiver<Deferred<Result<R>, E>>,
+    receiver: oneshot::Receiver<Deferred<Result<R>>>,
 }
 
-impl<R: Send + 'static, E: Env> Future for JobFuture<R, E> {
+impl<R: Send + 'static> Future for JobFuture<R> {
     type Output = Result<R>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<R>> {
@@ -315,7 +314,7 @@ impl<R: Send + 'static, E: Env> Future for JobFuture<R, E> {
     }
 }
 
-impl<R: Send + 'static, E: Env> Drop for JobFuture<R, E> {
+impl<R: Send + 'static> Drop for JobFuture<R> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             self.queue.cancel(id);

@@ -35,8 +35,8 @@ use super::segment::{frame_location, random_bytes};
 use super::types::{Append, Appended, Find, LogOptions, Lsn};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
-use crate::env::{Env, Mono};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono};
 use std::time::Duration;
 
 /// Payload of a MARK.
@@ -271,13 +271,13 @@ impl LogBuffer {
     /// Ends the segment and switches to the next one, whose file is `file_bytes` long. Drains the staged frames into
     /// `batch`. Returns the new segment's header and the old segment's FOOTER contents, if any. The new segment starts
     /// after the space reserved for that FOOTER.
-    pub(super) fn end_segment<E: Env>(
+    pub(super) fn end_segment(
         &mut self,
-        env: &E,
+        env: &Env,
         batch: &mut FrameBatch,
         file_bytes: u64,
     ) -> (SegmentHeader, Option<SegmentIndex>) {
-        self.take(env, batch);
+        self.take(batch);
         self.end = self.sealed_end();
         self.start = self.end;
         let mut next = SegmentHeader {
@@ -361,7 +361,7 @@ impl LogBuffer {
 
     /// Returns the current log time, which never goes backwards. If the wall clock steps back, log time advances at
     /// half speed until the wall clock catches up, so that records still age.
-    pub(super) fn time<E: Env>(&mut self, env: &E) -> u64 {
+    pub(super) fn time(&mut self, env: &Env) -> u64 {
         let wall = env.wall().0;
         if wall >= self.ts {
             self.wall_behind_since = None;
@@ -410,9 +410,9 @@ impl LogBuffer {
 
     /// Stages an append, or returns `None` if it does not fit. `crc` is the payload checksum, and is omitted for DATA
     /// that may share a frame.
-    pub(super) fn push<E: Env>(
+    pub(super) fn push(
         &mut self,
-        env: &E,
+        env: &Env,
         append: &Append<'_>,
         crc: Option<u32>,
         durable: u64,
@@ -432,7 +432,7 @@ impl LogBuffer {
             return Ok(Some(appended));
         }
 
-        self.close_frame(env);
+        self.close_frame();
         let Some((appended, header)) = self.begin_frame(env, append, first_id, len, durable) else { return Ok(None) };
         self.records += u64::from(append.count);
         for part in append.parts {
@@ -441,8 +441,8 @@ impl LogBuffer {
 
         let mut appended = appended;
         match crc {
-            _ if header.tagged => self.encrypt_last_frame(env, header, appended.lsn.0),
-            Some(payload_crc) => self.put_header(env, FrameHeader { payload_crc, ..header }, appended.lsn.0),
+            _ if header.tagged => self.encrypt_last_frame(header, appended.lsn.0),
+            Some(payload_crc) => self.put_header(FrameHeader { payload_crc, ..header }, appended.lsn.0),
             None => {
                 appended.end = Lsn(position_in(appended.lsn.0, len));
                 self.open = Some(OpenFrame { lsn: appended.lsn.0, header });
@@ -454,7 +454,7 @@ impl LogBuffer {
 
     /// Stages `append` in a compact frame. Returns `None`, having staged nothing, if it needs a full frame or more
     /// space, or is invalid.
-    pub(super) fn push_compact<E: Env>(&mut self, env: &E, append: &Append<'_>, durable: u64) -> Option<Appended> {
+    pub(super) fn push_compact(&mut self, env: &Env, append: &Append<'_>, durable: u64) -> Option<Appended> {
         if !self.is_compact() {
             return None;
         }
@@ -484,11 +484,11 @@ impl LogBuffer {
         if !is_representable || end + self.trailer_bytes() > self.allocated_end {
             return None;
         }
-        if self.bytes.is_empty() && knobs::TS_AGE_MICROS_MAX.is_reached(env, self.time(env) - self.ts) {
+        if self.bytes.is_empty() && knobs::TS_AGE_MICROS_MAX.is_reached(self.time(env) - self.ts) {
             return None;
         }
 
-        self.close_frame(env);
+        self.close_frame();
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&[0; COMPACT_BYTES]);
         self.bytes.extend_from_slice(after_prefix);
@@ -496,7 +496,7 @@ impl LogBuffer {
             self.bytes.extend_from_slice(part);
         }
         header.fields.payload_crc = crc32c(&[], &[&self.bytes[at + COMPACT_BYTES..]]);
-        header.encode(&self.segment, &frame_location(env, &self.segment, lsn), &mut self.bytes[at..]);
+        header.encode(&self.segment, &frame_location(&self.segment, lsn), &mut self.bytes[at..]);
 
         self.records += u64::from(append.count);
         self.recent_id = first_id;
@@ -541,16 +541,16 @@ impl LogBuffer {
     }
 
     /// Checksums the open frame, if any, and encodes its header.
-    fn close_frame<E: Env>(&mut self, env: &E) {
+    fn close_frame(&mut self) {
         let Some(OpenFrame { lsn, header }) = self.open.take() else { return };
         let at = (lsn - self.start) as usize + FRAME_BYTES;
         let payload_crc = crc32c(&[], &[&self.bytes[at..at + header.len as usize]]);
-        self.put_header(env, FrameHeader { payload_crc, ..header }, lsn);
+        self.put_header(FrameHeader { payload_crc, ..header }, lsn);
     }
 
-    fn put_header<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
+    fn put_header(&mut self, header: FrameHeader, lsn: u64) {
         let at = (lsn - self.start) as usize;
-        self.bytes[at..at + FRAME_BYTES].copy_from_slice(&header.encode(&frame_location(env, &self.segment, lsn)));
+        self.bytes[at..at + FRAME_BYTES].copy_from_slice(&header.encode(&frame_location(&self.segment, lsn)));
     }
 
     /// Pads the last frame with zeros.
@@ -561,31 +561,31 @@ impl LogBuffer {
 
     /// Stages only a frame header. The caller must drain the buffer under the same lock and write the payload after the
     /// header.
-    pub(super) fn push_direct<E: Env>(
+    pub(super) fn push_direct(
         &mut self,
-        env: &E,
+        env: &Env,
         append: &Append<'_>,
         payload_crc: u32,
         durable: u64,
     ) -> Result<Option<Appended>> {
         assert!(self.key.is_none(), "a payload is encrypted where it is staged");
         let first_id = self.validate(append)?;
-        self.close_frame(env);
+        self.close_frame();
         let reserved = self.begin_frame(env, append, first_id, append.payload_len(), durable);
         Ok(reserved.map(|(appended, header)| {
-            self.put_header(env, FrameHeader { payload_crc, ..header }, appended.lsn.0);
+            self.put_header(FrameHeader { payload_crc, ..header }, appended.lsn.0);
             appended
         }))
     }
 
     /// Encrypts the last staged frame, which starts at `lsn`.
-    fn encrypt_last_frame<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
+    fn encrypt_last_frame(&mut self, header: FrameHeader, lsn: u64) {
         let payload = (lsn - self.start) as usize + FRAME_BYTES;
         let Some(key) = &self.key else { unreachable!("a tagged frame has a key") };
         let tag = key.seal_frame(&header, lsn, &mut self.bytes[payload..]);
         self.bytes.extend_from_slice(&tag);
         let payload_crc = crc32c(&[], &[&self.bytes[payload..]]);
-        self.put_header(env, FrameHeader { payload_crc, ..header }, lsn);
+        self.put_header(FrameHeader { payload_crc, ..header }, lsn);
     }
 
     /// Validates `append` and returns its first record ID.
@@ -608,9 +608,9 @@ impl LogBuffer {
 
     /// Reserves buffer space for a frame header. Returns the header, still without a payload checksum, or `None` if the
     /// frame does not fit.
-    fn begin_frame<E: Env>(
+    fn begin_frame(
         &mut self,
-        env: &E,
+        env: &Env,
         append: &Append<'_>,
         first_id: u64,
         len: usize,
@@ -633,7 +633,7 @@ impl LogBuffer {
         let lsn = self.end;
         assert!(durable <= lsn, "nothing is durable before it is appended");
         let back = (lsn - durable) / ALIGN;
-        planted!(env, "aof_marks_never_advance" => let back = lsn / ALIGN);
+        planted!("aof_marks_never_advance" => let back = lsn / ALIGN);
         let header = FrameHeader {
             payload_crc: 0,
             len: u32::try_from(len).unwrap_or_else(|_| unreachable!("bounded by the caller")),
@@ -653,7 +653,7 @@ impl LogBuffer {
             self.recent_id = first_id;
         }
         if let Some(index) = &mut self.index {
-            planted!(env, "aof_index_points_past" => let lsn = self.end);
+            planted!("aof_index_points_past" => let lsn = self.end);
             let Append { kind, count, .. } = *append;
             index.note(&Noted { lsn, kind, count, len: header.len, first_id, ts: self.ts });
         }
@@ -676,7 +676,7 @@ impl LogBuffer {
     }
 
     /// Stages a MARK and returns its end, or `None` if it does not fit.
-    pub(super) fn push_mark<E: Env>(&mut self, env: &E, durable: u64) -> Result<Option<u64>> {
+    pub(super) fn push_mark(&mut self, env: &Env, durable: u64) -> Result<Option<u64>> {
         let parts: [&[u8]; 1] = [&MARK_PAYLOAD];
         let mark = Append { kind: FrameKind::Mark, count: 0, first_id: Some(self.next_id), tag: 0, parts: &parts };
         Ok(self.push(env, &mark, Some(crc32c(&[], &parts)), durable)?.map(|appended| appended.end.0))
@@ -688,9 +688,9 @@ impl LogBuffer {
     }
 
     /// Drains the staged frames into `batch`, swapping buffers to avoid an allocation.
-    pub(super) fn take<E: Env>(&mut self, env: &E, batch: &mut FrameBatch) {
+    pub(super) fn take(&mut self, batch: &mut FrameBatch) {
         assert!(batch.bytes.is_empty(), "a batch is written before the next");
-        self.close_frame(env);
+        self.close_frame();
         std::mem::swap(&mut self.bytes, &mut batch.bytes);
         batch.records = std::mem::take(&mut self.records);
         batch.start = self.start;

@@ -19,8 +19,7 @@ use super::read::SegmentReader;
 use super::segment::{SealedSegment, Segments};
 use super::types::{Find, Lsn};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,7 +111,7 @@ pub enum WaitOutcome {
 }
 
 /// The ordered segments of a log, local or archived.
-pub trait SegmentChain<E: Env>: Send + Sync + 'static {
+pub trait SegmentChain: Send + Sync + 'static {
     /// Returns where the log begins.
     ///
     /// # Errors
@@ -135,7 +134,7 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>>;
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>>;
 
     /// Returns a frame position in the active segment from which to scan for `at`. If this returns `None`, the caller
     /// scans from the start of the segment.
@@ -148,7 +147,7 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     ///
     /// # Errors
     /// Same as [`first`](Self::first).
-    fn is_current(&self, _reader: &SegmentReader<E>) -> Result<bool> {
+    fn is_current(&self, _reader: &SegmentReader) -> Result<bool> {
         Ok(true)
     }
 
@@ -180,22 +179,22 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     fn wait(&self, seen: Lsn, visibility: Visibility, timeout: Option<Duration>) -> Result<WaitOutcome>;
 
     /// Returns the notifier that wakes tasks waiting for more records, if the chain has one.
-    fn watch(&self) -> Option<&Notifier<E>> {
+    fn watch(&self) -> Option<&Notifier> {
         None
     }
 }
 
 /// The local segments of a log that is being written.
-pub struct LocalChain<E: Env>(pub Log<E>);
+pub struct LocalChain(pub Log);
 
-impl<E: Env> SegmentChain<E> for LocalChain<E> {
+impl SegmentChain for LocalChain {
     fn first(&self) -> Result<LogStart> {
         let first = self.0.locate(SegmentQuery::First);
         Ok(first.map_or(LogStart::default(), |segment| LogStart { lsn: segment.base_lsn, id: segment.base_id }))
     }
 
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
-        planted!(self.0.env(), "aof_reader_past_durable" => return Ok(self.0.written()));
+        planted!("aof_reader_past_durable" => return Ok(self.0.written()));
         Ok(match visibility {
             Visibility::Durable => self.0.durable(),
             Visibility::Written => self.0.written(),
@@ -206,7 +205,7 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
         Ok(self.0.locate(at))
     }
 
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         self.0.open_segment(segment.number)
     }
 
@@ -244,7 +243,7 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
         }
     }
 
-    fn watch(&self) -> Option<&Notifier<E>> {
+    fn watch(&self) -> Option<&Notifier> {
         Some(self.0.watch())
     }
 }
@@ -262,7 +261,7 @@ impl SealedSegment {
     }
 }
 
-impl<E: Env> Segments<E> {
+impl Segments {
     /// Returns the segment that matches `at`, if any.
     pub(super) fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta> {
         let closed = self.closed.len();
@@ -288,7 +287,7 @@ impl<E: Env> Segments<E> {
     /// Opens segment `number` for reading, or returns the existing reader.
     ///
     /// The caller holds the segment lock, so the file cannot be dropped while it is being opened.
-    pub(super) fn open_reader(&mut self, number: u64) -> Result<Arc<SegmentReader<E>>> {
+    pub(super) fn open_reader(&mut self, number: u64) -> Result<Arc<SegmentReader>> {
         let Some(segment) = self.locate(SegmentQuery::Number(number)) else {
             return Err(Error::not_found(format_args!("segment {number} of {} is gone", self.dir.display())));
         };
@@ -322,7 +321,7 @@ impl<E: Env> Segments<E> {
     /// `log`).
     pub(super) fn may_recycle(&mut self, number: u64) -> bool {
         let has_reader = self.readers.remove(&number).is_some_and(|reader| reader.strong_count() > 0);
-        planted!(self.env, "aof_recycle_under_reader" => return true);
+        planted!("aof_recycle_under_reader" => return true);
         !has_reader
     }
 }

@@ -26,7 +26,7 @@ use super::write::Payload;
 use crate::base::checksum::crc32c;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{DiskFile, Env, SyncKind};
+use aidb_env::{SyncKind, hooks};
 use std::sync::atomic::Ordering;
 
 /// The outcome of a write-through append.
@@ -38,7 +38,7 @@ enum PushOutcome {
     Rolling,
 }
 
-impl<E: Env> LogInner<E> {
+impl LogInner {
     /// Returns true if new frames are encrypted.
     pub(super) fn encrypts(&self) -> bool {
         self.options.keys.as_ref().is_some_and(|keys| keys.current() != 0)
@@ -64,7 +64,7 @@ impl<E: Env> LogInner<E> {
         if *error.kind() != ErrorKind::NoSpace {
             return self.fail(error);
         }
-        self.env.reached("aof.held_up");
+        hooks::reached("aof.held_up");
         *self.full.lock() = Some(error.clone());
         self.is_full.store(true, Ordering::Release);
         self.watch.notify();
@@ -98,7 +98,7 @@ impl<E: Env> LogInner<E> {
     /// poisoned.
     pub(super) fn buffer_unwritten_payload(
         &self,
-        io: &mut ActiveSegment<E>,
+        io: &mut ActiveSegment,
         payload: &Payload<'_>,
         error: Error,
     ) -> Result<()> {
@@ -142,8 +142,8 @@ impl<E: Env> LogInner<E> {
 
     /// Durably zeroes a rolled-back frame's header so that its position can be reused.
     #[cold]
-    pub(super) fn erase_rejected_frame(&self, io: &mut ActiveSegment<E>, lsn: u64) -> Result<()> {
-        let cleared = io.active.write(&self.env, &[0; FRAME_BYTES], lsn, io.file_bytes);
+    pub(super) fn erase_rejected_frame(&self, io: &mut ActiveSegment, lsn: u64) -> Result<()> {
+        let cleared = io.active.write(&[0; FRAME_BYTES], lsn, io.file_bytes);
         cleared.map_err(|error| self.fail_unless_full(error))?;
         let synced = io.active.file.sync(SyncKind::Data);
         synced.map_err(|error| self.fail(Error::io("sync", &io.active.path, error)))?;
@@ -153,13 +153,13 @@ impl<E: Env> LogInner<E> {
 
     fn push_through(
         &self,
-        io: &mut ActiveSegment<E>,
+        io: &mut ActiveSegment,
         append: &Append<'_>,
         len: usize,
         crc: Option<u32>,
         allow_carry: bool,
     ) -> Result<PushOutcome> {
-        let direct = !self.encrypts() && knobs::DIRECT_BYTES.is_reached(&self.env, len);
+        let direct = !self.encrypts() && knobs::DIRECT_BYTES.is_reached(len);
         let mut stage = self.stage.lock();
         if io.next.is_some() && (direct || !allow_carry || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
             return Ok(PushOutcome::Rolling);
@@ -176,7 +176,7 @@ impl<E: Env> LogInner<E> {
             stage.push(&self.env, append, Some(crc()), durable)?
         };
         let Some(appended) = pushed else { return Ok(PushOutcome::NoRoom) };
-        stage.take(&self.env, &mut io.batch);
+        stage.take(&mut io.batch);
 
         // A payload that is written from the caller's memory is not in the batch.
         let (batched, direct_records) = if direct { (0, append.count) } else { (append.count, 0) };
@@ -210,8 +210,8 @@ impl<E: Env> LogInner<E> {
 
     /// Removes the last, unwritten frame, which starts at `lsn`, from the pending bytes. It contributed `records`
     /// records to the batch.
-    fn roll_back(&self, io: &mut ActiveSegment<E>, lsn: u64, records: u64) {
-        self.env.reached("aof.taken_back");
+    fn roll_back(&self, io: &mut ActiveSegment, lsn: u64, records: u64) {
+        hooks::reached("aof.taken_back");
         io.refused = Some(io.refused.map_or(lsn, |before| before.min(lsn)));
         if io.written > lsn {
             // The frame's header was written with the batch.

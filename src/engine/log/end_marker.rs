@@ -22,8 +22,8 @@ use super::names::segment_name;
 use super::segment::Segments;
 use crate::base::hash::hash64;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::planted;
+use aidb_env::OpenMode;
+use aidb_env::planted;
 use std::path::Path;
 
 /// One block, so that the marker costs no more when a copy fills its hole.
@@ -66,7 +66,7 @@ pub(super) fn ends_early(end: u64, known: u64) -> String {
     format!("the log is truncated or corrupt: it ends at position {end}, but was durable up to {known}")
 }
 
-impl<E: Env> Segments<E> {
+impl Segments {
     /// Durably records that the active segment exists, and that the log is durable up to `lsn`.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ impl<E: Env> Segments<E> {
             return if self.is_unsynced { self.sync_dir() } else { Ok(()) };
         }
 
-        planted!(self.env, "aof_end_marker_not_advanced" => if self.end_marker.is_some() { return Ok(()) });
+        planted!("aof_end_marker_not_advanced" => if self.end_marker.is_some() { return Ok(()) });
         let path = self.dir.join(marker.name());
         let renamed = match self.end_marker {
             Some(previous) => self.env.disk().rename(&self.dir.join(previous.name()), &path),

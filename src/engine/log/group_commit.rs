@@ -26,8 +26,7 @@
 //! contend. A thread waits on a monotonic counter that is updated under that lock.
 
 use super::knobs;
-use crate::env::CurrentEnv;
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_env::{Condvar, Env, Mutex, threads};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -39,11 +38,11 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 const SPIN_THRESHOLD: Duration = Duration::from_micros(500);
 
 /// Coordinates the threads that are waiting for a sync.
-pub(super) struct SyncGroup<E: Env> {
-    state: Mutex<E, State>,
+pub(super) struct SyncGroup {
+    state: Mutex<State>,
     /// Wait slots for even and odd generations. Two sets suffice, because at most two generations have waiters at a
     /// time.
-    slots: [[WaitSlot<E>; SLOTS]; 2],
+    slots: [[WaitSlot; SLOTS]; 2],
 }
 
 struct State {
@@ -81,9 +80,9 @@ impl State {
 }
 
 /// A wait slot for some of a generation's threads.
-struct WaitSlot<E: Env> {
-    signals: Mutex<E, Signals>,
-    condvar: Condvar<E>,
+struct WaitSlot {
+    signals: Mutex<Signals>,
+    condvar: Condvar,
     /// The last generation that signaled this slot. Polled without the lock.
     woken: AtomicU64,
 }
@@ -119,11 +118,11 @@ struct WaiterId {
     number: u64,
 }
 
-impl<E: Env> Default for SyncGroup<E> {
-    fn default() -> SyncGroup<E> {
+impl Default for SyncGroup {
+    fn default() -> SyncGroup {
         let slot = |_| WaitSlot {
-            signals: Mutex::<E, _>::new(Signals::default()),
-            condvar: Condvar::<E>::default(),
+            signals: Mutex::new(Signals::default()),
+            condvar: Condvar::default(),
             woken: AtomicU64::new(0),
         };
         let state = State {
@@ -136,13 +135,13 @@ impl<E: Env> Default for SyncGroup<E> {
             backoff_remaining: 0,
             last_backoff: 0,
         };
-        SyncGroup { state: Mutex::<E, _>::new(state), slots: [(); 2].map(|()| std::array::from_fn(slot)) }
+        SyncGroup { state: Mutex::new(state), slots: [(); 2].map(|()| std::array::from_fn(slot)) }
     }
 }
 
-impl<E: Env> SyncGroup<E> {
+impl SyncGroup {
     /// Joins the open generation, and blocks until it is released or the caller becomes its leader.
-    pub(super) fn join(&self, env: &E) -> Turn {
+    pub(super) fn join(&self, env: &Env) -> Turn {
         let (waiter, mut gather_timeout, should_spin) = {
             let mut state = self.state.lock();
             let waiter = WaiterId { generation: state.generation, number: state.joined };
@@ -172,11 +171,11 @@ impl<E: Env> SyncGroup<E> {
     }
 
     /// Waits for a signal, for at most `gather_timeout`. Spins first if syncs are fast.
-    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, should_spin: bool) -> Wakeup {
+    fn wait(&self, env: &Env, waiter: WaiterId, gather_timeout: Option<Duration>, should_spin: bool) -> Wakeup {
         let slot = self.slot(waiter.generation, waiter.number);
         let deadline = gather_timeout.map(|gather_timeout| env.now().after(gather_timeout));
         if should_spin {
-            env.spin(|| slot.woken.load(Ordering::Acquire) >= waiter.generation);
+            threads::spin(|| slot.woken.load(Ordering::Acquire) >= waiter.generation);
         }
 
         let mut signals = slot.signals.lock();
@@ -208,7 +207,7 @@ impl<E: Env> SyncGroup<E> {
         if state.backoff_remaining > 0 {
             state.backoff_remaining -= 1;
         } else if joined < state.expected {
-            state.last_backoff = knobs::GATHER_BACKOFF_MAX.cap(&CurrentEnv, 2 * state.last_backoff).max(1);
+            state.last_backoff = knobs::GATHER_BACKOFF_MAX.cap(2 * state.last_backoff).max(1);
             state.backoff_remaining = state.last_backoff;
         } else if joined > 1 {
             state.last_backoff = 0;
@@ -230,7 +229,7 @@ impl<E: Env> SyncGroup<E> {
             self.signal(closed + 1, 0, |signals| &mut signals.appointed);
         }
 
-        for number in 0..knobs::WAIT_SLOTS.cap(&CurrentEnv, served) {
+        for number in 0..knobs::WAIT_SLOTS.cap(served) {
             self.signal(closed, number, |signals| &mut signals.released);
         }
     }
@@ -255,22 +254,22 @@ impl<E: Env> SyncGroup<E> {
         slot.condvar.notify_all();
     }
 
-    fn slot(&self, generation: u64, number: u64) -> &WaitSlot<E> {
-        &self.slots[(generation % 2) as usize][(number % knobs::WAIT_SLOTS.get(&CurrentEnv)) as usize]
+    fn slot(&self, generation: u64, number: u64) -> &WaitSlot {
+        &self.slots[(generation % 2) as usize][(number % knobs::WAIT_SLOTS.get()) as usize]
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{EnvJoin, StdEnv};
     use crate::log::test_env::TestEnv;
+    use aidb_env::JoinHandle;
     use std::sync::Arc;
     use std::sync::atomic::AtomicBool;
 
     #[derive(Default)]
     struct Shared {
-        group: SyncGroup<StdEnv>,
+        group: SyncGroup,
         appended: AtomicU64,
         durable: AtomicU64,
         leading: AtomicBool,
@@ -281,7 +280,7 @@ mod tests {
         for _ in 0..appends {
             let target_lsn = shared.appended.fetch_add(1, Ordering::SeqCst) + 1;
             while shared.durable.load(Ordering::SeqCst) < target_lsn {
-                match shared.group.join(&StdEnv) {
+                match shared.group.join(&Env::current()) {
                     Turn::Released => {
                         assert!(shared.durable.load(Ordering::SeqCst) >= target_lsn, "released too early")
                     }
@@ -302,10 +301,10 @@ mod tests {
         let shared = Arc::new(Shared::default());
         let start = |_| {
             let shared = Arc::clone(&shared);
-            StdEnv.spawn("appender", move || append_and_sync(&shared, appends)).unwrap()
+            Env::current().spawn("appender", move || append_and_sync(&shared, appends)).unwrap()
         };
         let started: Vec<_> = (0..threads).map(start).collect();
-        assert!(started.into_iter().all(EnvJoin::join), "a thread panicked");
+        assert!(started.into_iter().all(JoinHandle::join), "a thread panicked");
     }
 
     #[test]
@@ -317,8 +316,9 @@ mod tests {
 
     #[test]
     fn a_late_wakeup_does_not_undo_a_newer_one() {
-        let group = SyncGroup::<StdEnv>::default();
-        let wait = |generation| group.wait(&StdEnv, WaiterId { generation, number: 0 }, Some(Duration::ZERO), false);
+        let group = SyncGroup::default();
+        let wait =
+            |generation| group.wait(&Env::current(), WaiterId { generation, number: 0 }, Some(Duration::ZERO), false);
         for generation in [5, 3] {
             group.signal(generation, 0, |signals| &mut signals.appointed);
         }
@@ -334,7 +334,7 @@ mod tests {
     fn the_group_does_not_wait_for_an_absent_writer() {
         // This environment does not spin, which would be slow on a busy machine.
         let env = TestEnv::system();
-        let group = SyncGroup::<TestEnv>::default();
+        let group = SyncGroup::default();
         let lead = |served| {
             assert_eq!((group.join(&env), group.close()), (Turn::Lead, 1));
             group.end(served, Duration::from_micros(10));
@@ -354,6 +354,6 @@ mod tests {
         for _ in 0..200 {
             lead(2);
         }
-        assert_eq!(group.state.lock().last_backoff, knobs::GATHER_BACKOFF_MAX.get(&CurrentEnv));
+        assert_eq!(group.state.lock().last_backoff, knobs::GATHER_BACKOFF_MAX.get());
     }
 }

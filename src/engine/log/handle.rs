@@ -44,8 +44,8 @@ use super::types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, Rec
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result, report_panic};
-use crate::env::{Disk, Env, Mutex};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,32 +57,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Appended frames survive a process crash once [`write_out`](Log::write_out) returns, and a power loss once
 /// [`sync_to`](Log::sync_to) returns. Some prefix of the later frames also survives. Dropping a log neither writes nor
 /// syncs it.
-pub struct Log<E: Env>(pub(super) Arc<LogInner<E>>);
+#[derive(Clone)]
+pub struct Log(pub(super) Arc<LogInner>);
 
-impl<E: Env> Clone for Log<E> {
-    fn clone(&self) -> Log<E> {
-        Log(self.0.clone())
-    }
-}
-
-pub(super) struct LogInner<E: Env> {
-    pub(super) env: E,
+pub(super) struct LogInner {
+    pub(super) env: Env,
     pub(super) dir: PathBuf,
     /// Fork count of the process that opened the log.
     pub(super) forks: u64,
     pub(super) options: LogOptions,
     /// Held during each step of a roll. Contains the remaining work if a roll is unfinished.
-    pub(super) rolling: Mutex<E, Option<PendingRoll<E>>>,
-    pub(super) stage: Mutex<E, LogBuffer>,
-    pub(super) io: Mutex<E, ActiveSegment<E>>,
-    pub(super) syncing: Mutex<E, SyncTarget>,
-    pub(super) segments: Mutex<E, Segments<E>>,
-    pub(super) group: SyncGroup<E>,
-    pub(super) poison: Mutex<E, Option<Error>>,
+    pub(super) rolling: Mutex<Option<PendingRoll>>,
+    pub(super) stage: Mutex<LogBuffer>,
+    pub(super) io: Mutex<ActiveSegment>,
+    pub(super) syncing: Mutex<SyncTarget>,
+    pub(super) segments: Mutex<Segments>,
+    pub(super) group: SyncGroup,
+    pub(super) poison: Mutex<Option<Error>>,
     pub(super) is_poisoned: AtomicBool,
-    pub(super) damage: SegmentDamage<E>,
+    pub(super) damage: SegmentDamage,
     /// The out-of-space error that is keeping appended frames from being written.
-    pub(super) full: Mutex<E, Option<Error>>,
+    pub(super) full: Mutex<Option<Error>>,
     pub(super) is_full: AtomicBool,
     /// Set if a full disk has kept the reserve (spare files for recovery) incomplete ever since the log was opened.
     pub(super) lacks_reserve: AtomicBool,
@@ -90,8 +85,8 @@ pub(super) struct LogInner<E: Env> {
     pub(super) end: AtomicU64,
     pub(super) written: AtomicU64,
     pub(super) durable: AtomicU64,
-    pub(super) watch: Notifier<E>,
-    pub(super) flushes: FlushStats<E>,
+    pub(super) watch: Notifier,
+    pub(super) flushes: FlushStats,
     /// The end of the latest sync, and the number of records that were durable before it. Both are set before
     /// `flushes` counts the sync, which happens before the durable position advances.
     pub(super) last_sync_lsn: AtomicU64,
@@ -105,8 +100,8 @@ pub(super) struct LogInner<E: Env> {
 }
 
 /// The segment being written.
-pub(super) struct ActiveSegment<E: Env> {
-    pub(super) active: Arc<SegmentFile<E>>,
+pub(super) struct ActiveSegment {
+    pub(super) active: Arc<SegmentFile>,
     pub(super) file_bytes: u64,
     pub(super) written: u64,
     /// Writeback has been started up to this position.
@@ -122,10 +117,10 @@ pub(super) struct ActiveSegment<E: Env> {
     /// The position where a rolled-back append may have left bytes in the active file.
     pub(super) refused: Option<u64>,
     /// The next segment, if the active one has ended.
-    pub(super) next: Option<Next<E>>,
+    pub(super) next: Option<Next>,
 }
 
-impl<E: Env> ActiveSegment<E> {
+impl ActiveSegment {
     /// Returns the written position, without a frame that may still be rolled back.
     pub(super) fn whole_frames_end(&self) -> u64 {
         if self.partial.contains(&self.written) { self.partial.start } else { self.written }
@@ -152,7 +147,7 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Opens the log in `dir`, creating it if necessary, and passes every retained frame to `replay`, oldest first.
     ///
     /// Frames passed to `replay` are durable. A torn tail is discarded and reported. The caller must hold the lock on
@@ -162,23 +157,23 @@ impl<E: Env> Log<E> {
     /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of missing or corrupt data. Errors from
     /// `replay` are propagated. A failed open loses nothing and can be retried.
     pub fn open(
-        env: E,
+        env: Env,
         dir: &Path,
         options: LogOptions,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
-    ) -> Result<(Log<E>, RecoveryReport)> {
+    ) -> Result<(Log, RecoveryReport)> {
         Log::open_with_layout(env, dir, options, Layout::Full, replay)
     }
 
     /// Like [`open`](Self::open), but appends in the given `layout`. Frames of both layouts are always read.
     #[inline(never)]
     pub(crate) fn open_with_layout(
-        env: E,
+        env: Env,
         dir: &Path,
         options: LogOptions,
         layout: Layout,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
-    ) -> Result<(Log<E>, RecoveryReport)> {
+    ) -> Result<(Log, RecoveryReport)> {
         options.validate()?;
         let dir = env.disk().absolute(dir);
         let Recovered { segments, active, position, index, report } =
@@ -199,19 +194,19 @@ impl<E: Env> Log<E> {
 
         let inner = LogInner {
             dir,
-            forks: env.forks(),
+            forks: aidb_env::forks(),
             options,
-            rolling: Mutex::<E, _>::new(None),
-            stage: Mutex::<E, _>::new(stage),
-            io: Mutex::<E, _>::new(io),
-            syncing: Mutex::<E, _>::new(SyncTarget { lsn: position.end, records: 0 }),
+            rolling: Mutex::new(None),
+            stage: Mutex::new(stage),
+            io: Mutex::new(io),
+            syncing: Mutex::new(SyncTarget { lsn: position.end, records: 0 }),
             lacks_reserve: AtomicBool::new(segments.is_short_of_reserve()),
-            segments: Mutex::<E, _>::new(segments),
+            segments: Mutex::new(segments),
             group: SyncGroup::default(),
-            poison: Mutex::<E, _>::new(None),
+            poison: Mutex::new(None),
             is_poisoned: AtomicBool::new(false),
             damage: SegmentDamage::default(),
-            full: Mutex::<E, _>::new(None),
+            full: Mutex::new(None),
             is_full: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             end: AtomicU64::new(position.end),
@@ -250,7 +245,7 @@ impl<E: Env> Log<E> {
             // The real checksum is computed later, over the ciphertext.
             true => inner.append_staged(append, len, Some(0)),
             false if append.kind == FrameKind::Data && inner.is_joinable(len) => inner.append_staged(append, len, None),
-            false if !knobs::DIRECT_BYTES.is_reached(&inner.env, len) => {
+            false if !knobs::DIRECT_BYTES.is_reached(len) => {
                 inner.append_staged(append, len, Some(crc32c(&[], append.parts)))
             }
             false => inner.append_direct(append, len, crc32c(&[], append.parts)),
@@ -396,7 +391,7 @@ impl<E: Env> Log<E> {
 
     /// Returns the notifier that fires when [`written`](Self::written) or [`durable`](Self::durable) advances, or the
     /// log is poisoned or closed.
-    pub fn watch(&self) -> &Notifier<E> {
+    pub fn watch(&self) -> &Notifier {
         &self.0.watch
     }
 
@@ -408,7 +403,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Returns the flush statistics.
-    pub fn flushes(&self) -> &FlushStats<E> {
+    pub fn flushes(&self) -> &FlushStats {
         &self.0.flushes
     }
 
@@ -520,7 +515,7 @@ impl<E: Env> Log<E> {
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
-    pub fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader<E>>> {
+    pub fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader>> {
         self.0.segments.lock().open_reader(number)
     }
 
@@ -727,12 +722,12 @@ impl<E: Env> Log<E> {
             return Ok(());
         }
 
-        planted!(self.0.env, "aof_tail_after_failed_roll" => return Ok(()));
+        planted!("aof_tail_after_failed_roll" => return Ok(()));
         Err(failure)
     }
 
     /// Returns the environment.
-    pub fn env(&self) -> &E {
+    pub fn env(&self) -> &Env {
         &self.0.env
     }
 }

@@ -1,8 +1,8 @@
-//! The thresholds of the segmented log that the simulator lowers; see `crate::env::knob::Knob`.
+//! The thresholds of the segmented log that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use super::format::FRAME_BYTES;
 
-crate::declare_knobs! {
+aidb_env::declare_knobs! {
     // Appends
 
     /// Size of the write buffer of the engine's WAL, and the default for other logs.

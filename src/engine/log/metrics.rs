@@ -7,7 +7,7 @@
 //! histogram holds one value for each successful flush. Sums are exact; histograms keep three digits. **Checked by**
 //! `counters_are_exact_and_percentiles_keep_three_digits`.
 
-use crate::env::{Env, Mutex};
+use aidb_env::Mutex;
 use hdrhistogram::Histogram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -47,8 +47,8 @@ pub struct FlushSample {
 }
 
 /// Live flush statistics for one log.
-pub struct FlushStats<E: Env> {
-    counts: Mutex<E, Counts>,
+pub struct FlushStats {
+    counts: Mutex<Counts>,
     /// Records that became durable.
     records: AtomicU64,
 }
@@ -72,11 +72,11 @@ fn histogram() -> Histogram<u32> {
     Histogram::new(3).unwrap_or_else(|_| unreachable!("three significant digits are a valid precision"))
 }
 
-impl<E: Env> Default for FlushStats<E> {
-    fn default() -> FlushStats<E> {
+impl Default for FlushStats {
+    fn default() -> FlushStats {
         FlushStats {
             records: AtomicU64::new(0),
-            counts: Mutex::<E, _>::new(Counts {
+            counts: Mutex::new(Counts {
                 by_cause: [0; CAUSES],
                 failed: 0,
                 records: 0,
@@ -96,7 +96,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl<E: Env> FlushStats<E> {
+impl FlushStats {
     /// Counts one flush.
     pub fn record(&self, sample: &FlushSample) {
         let counts = &mut *self.counts.lock();
@@ -255,7 +255,6 @@ impl Distribution {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     fn sample(cause: FlushCause, ok: bool, records: u64, nanos: u64) -> FlushSample {
         FlushSample { cause, ok, records, bytes: records * 48, time: Duration::from_nanos(nanos) }
@@ -263,7 +262,7 @@ mod tests {
 
     #[test]
     fn counters_are_exact_and_percentiles_keep_three_digits() {
-        let stats = FlushStats::<StdEnv>::default();
+        let stats = FlushStats::default();
         assert_eq!(stats.snapshot(), FlushControllerMetrics::default());
         for nanos in 1..=1000 {
             stats.record(&sample(FlushCause::Batched, true, 10, nanos * 1000));

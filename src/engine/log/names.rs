@@ -16,7 +16,7 @@
 use super::end_marker::{EndMarker, MIXED_COPIES};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::DirEntry;
+use aidb_env::DirEntry;
 use std::ffi::OsString;
 use std::path::Path;
 

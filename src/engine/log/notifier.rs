@@ -12,17 +12,17 @@
 //! takes.
 
 use crate::base::sorted_map::SortedMap;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
+use aidb_env::{Condvar, Env, Mono, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::task::Waker;
 use std::time::Duration;
 
 /// Wakes threads and tasks that are waiting for the log to change.
-pub struct Notifier<E: Env> {
+pub struct Notifier {
     /// Number of blocked threads and registered wakers.
     watching: AtomicU64,
-    wakers: Mutex<E, Wakers>,
-    changed: Condvar<E>,
+    wakers: Mutex<Wakers>,
+    changed: Condvar,
 }
 
 #[derive(Default)]
@@ -31,17 +31,13 @@ struct Wakers {
     next_key: u64,
 }
 
-impl<E: Env> Default for Notifier<E> {
-    fn default() -> Notifier<E> {
-        Notifier {
-            watching: AtomicU64::new(0),
-            wakers: Mutex::<E, _>::new(Wakers::default()),
-            changed: Condvar::<E>::default(),
-        }
+impl Default for Notifier {
+    fn default() -> Notifier {
+        Notifier { watching: AtomicU64::new(0), wakers: Mutex::new(Wakers::default()), changed: Condvar::default() }
     }
 }
 
-impl<E: Env> Notifier<E> {
+impl Notifier {
     /// Wakes all waiters. Call it after the change is visible.
     pub fn notify(&self) {
         fence(Ordering::SeqCst);
@@ -67,7 +63,7 @@ impl<E: Env> Notifier<E> {
     /// Blocks until `done` returns true. Returns false if `timeout` expires first.
     ///
     /// `done` runs under the notifier's lock and must not take another.
-    pub fn wait(&self, env: &E, timeout: Option<Duration>, mut done: impl FnMut() -> bool) -> bool {
+    pub fn wait(&self, env: &Env, timeout: Option<Duration>, mut done: impl FnMut() -> bool) -> bool {
         if done() {
             return true;
         }
@@ -139,7 +135,6 @@ impl WakerKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{EnvJoin, StdEnv};
     use std::sync::Arc;
     use std::task::Wake;
 
@@ -153,7 +148,7 @@ mod tests {
 
     #[test]
     fn waker_is_called_once_and_can_be_removed() {
-        let watch = Notifier::<StdEnv>::default();
+        let watch = Notifier::default();
         let count = Arc::new(CountingWaker(AtomicU64::new(0)));
         let waker = Waker::from(Arc::clone(&count));
         let mut one = WakerKey::default();
@@ -172,8 +167,8 @@ mod tests {
 
     #[test]
     fn wait_returns_on_condition_or_timeout() {
-        let watch = Arc::new(Notifier::<StdEnv>::default());
-        assert!(!watch.wait(&StdEnv, Some(Duration::from_millis(1)), || false));
+        let watch = Arc::new(Notifier::default());
+        assert!(!watch.wait(&Env::current(), Some(Duration::from_millis(1)), || false));
         let value = Arc::new(AtomicU64::new(0));
         let rounds = 2000;
         let other = {
@@ -181,18 +176,18 @@ mod tests {
             let value = Arc::clone(&value);
             let body = move || {
                 for round in 0..rounds {
-                    assert!(watch.wait(&StdEnv, None, || value.load(Ordering::Relaxed) > 2 * round));
+                    assert!(watch.wait(&Env::current(), None, || value.load(Ordering::Relaxed) > 2 * round));
                     value.store(2 * round + 2, Ordering::Relaxed);
                     watch.notify();
                 }
             };
-            StdEnv.spawn("other", body).unwrap()
+            Env::current().spawn("other", body).unwrap()
         };
 
         for round in 0..rounds {
             value.store(2 * round + 1, Ordering::Relaxed);
             watch.notify();
-            assert!(watch.wait(&StdEnv, None, || value.load(Ordering::Relaxed) == 2 * round + 2));
+            assert!(watch.wait(&Env::current(), None, || value.load(Ordering::Relaxed) == 2 * round + 2));
         }
         assert!(other.join());
         assert_eq!(watch.watching(), 0);

@@ -20,12 +20,10 @@ use super::scan::FrameReader;
 use super::segment_lookup::SegmentLookup;
 use super::types::Lsn;
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
+use aidb_env::{Env, File, Mutex, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// A random-access byte source: a segment file or an archived segment image.
 pub trait ReadAt: Send + Sync {
@@ -67,7 +65,7 @@ impl<R: ReadAt + ?Sized> ReadAt for Arc<R> {
 }
 
 /// Reads from `offset` until `buffer` is full or the file ends, and returns the number of bytes read.
-fn fill<F: DiskFile>(file: &F, path: &Path, buffer: &mut [u8], offset: u64) -> Result<usize> {
+fn fill(file: &File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<usize> {
     let mut done = 0;
     while done < buffer.len() {
         match file.read_at(&mut buffer[done..], offset + done as u64) {
@@ -81,13 +79,13 @@ fn fill<F: DiskFile>(file: &F, path: &Path, buffer: &mut [u8], offset: u64) -> R
 }
 
 /// Implements [`ReadAt`] for a borrowed file handle.
-pub(super) struct BorrowedFile<'f, E: Env> {
-    pub(super) file: &'f FileOf<E>,
+pub(super) struct BorrowedFile<'f> {
+    pub(super) file: &'f File,
     pub(super) path: &'f Path,
     pub(super) bytes: u64,
 }
 
-impl<E: Env> ReadAt for BorrowedFile<'_, E> {
+impl ReadAt for BorrowedFile<'_> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         fill(self.file, self.path, buffer, offset)
     }
@@ -100,31 +98,31 @@ impl<E: Env> ReadAt for BorrowedFile<'_, E> {
 }
 
 /// A local file open for reading.
-pub(crate) struct LocalFile<E: Env> {
-    file: FileOf<E>,
+pub(crate) struct LocalFile {
+    file: File,
     path: PathBuf,
     bytes: u64,
     /// A chunk saved by an interrupted rewrite, which overrides the file's contents.
     saved: Option<SavedChunk>,
 }
 
-impl<E: Env> LocalFile<E> {
-    pub(crate) fn open(env: &E, path: &Path) -> Result<LocalFile<E>> {
-        let opened = env.disk().open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
+impl LocalFile {
+    pub(crate) fn open(env: &Env, path: PathBuf) -> Result<LocalFile> {
+        let opened = env.disk().open(&path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
         let (bytes, file) = opened.map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Error::not_found(format_args!("{} does not exist", path.display())),
-            _ => Error::io("open", path, error),
+            _ => Error::io("open", &path, error),
         })?;
-        Ok(LocalFile { file, path: path.to_path_buf(), bytes, saved: None })
+        Ok(LocalFile { file, path, bytes, saved: None })
     }
 
     /// Overlays any chunk saved by an interrupted rewrite, so that the last segment reads as it will after recovery.
-    pub(super) fn restored(self, env: &E, dir: &Path, header: &SegmentHeader) -> Result<LocalFile<E>> {
+    pub(super) fn restored(self, env: &Env, dir: &Path, header: &SegmentHeader) -> Result<LocalFile> {
         Ok(LocalFile { saved: saved_chunk(env, dir, header)?, ..self })
     }
 }
 
-impl<E: Env> ReadAt for LocalFile<E> {
+impl ReadAt for LocalFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let read = fill(&self.file, &self.path, buffer, offset)?;
         if let Some(saved) = &self.saved {
@@ -144,16 +142,15 @@ impl<E: Env> ReadAt for LocalFile<E> {
 const UNKNOWN_END: u64 = u64::MAX;
 
 /// One segment, open for reading.
-pub struct SegmentReader<E: Env> {
-    env: E,
+pub struct SegmentReader {
     source: Box<dyn ReadAt>,
     header: SegmentHeader,
     end: AtomicU64,
-    lookup: Mutex<E, Option<Arc<SegmentLookup>>>,
+    lookup: Mutex<Option<Arc<SegmentLookup>>>,
     key: Option<Arc<SegmentKey>>,
 }
 
-impl<E: Env> SegmentReader<E> {
+impl SegmentReader {
     /// Opens segment `number` from `source`. `end` is `None` for the active segment. If the segment is encrypted,
     /// `keys` must contain its key.
     ///
@@ -162,12 +159,11 @@ impl<E: Env> SegmentReader<E> {
     /// [`Corruption`](crate::ErrorKind::Corruption) if the header is invalid or belongs to another segment, or a read
     /// error.
     pub fn new(
-        env: E,
         source: Box<dyn ReadAt>,
         number: u64,
         end: Option<Lsn>,
         keys: Option<&KeyRing>,
-    ) -> Result<SegmentReader<E>> {
+    ) -> Result<SegmentReader> {
         let header = read_header(&*source)?;
         let header =
             header.map_err(|fault| Error::corruption(source.name(), 0, format_args!("segment header {fault}")))?;
@@ -181,36 +177,36 @@ impl<E: Env> SegmentReader<E> {
 
         let key = segment_key(keys, &header, source.name())?.map(Arc::new);
         let end = AtomicU64::new(end.map_or(UNKNOWN_END, |end| end.0));
-        Ok(SegmentReader { env, source, header, end, lookup: Mutex::<E, _>::new(None), key })
+        Ok(SegmentReader { source, header, end, lookup: Mutex::new(None), key })
     }
 
     /// Opens segment `number` in `dir`, which another process may be writing. `end` is `None` for the last segment.
     pub(super) fn open_external(
-        env: &E,
+        env: &Env,
         dir: &Path,
         number: u64,
         end: Option<Lsn>,
         keys: Option<&KeyRing>,
-    ) -> Result<SegmentReader<E>> {
-        let mut file = LocalFile::open(env, &dir.join(segment_name(number)))?;
+    ) -> Result<SegmentReader> {
+        let mut file = LocalFile::open(env, dir.join(segment_name(number)))?;
         if let Ok(header) = read_header(&file)?
             && end.is_none()
         {
             file = file.restored(env, dir, &header)?;
         }
-        SegmentReader::new(env.clone(), Box::new(file), number, end, keys)
+        SegmentReader::new(Box::new(file), number, end, keys)
     }
 
     /// Opens the segment file `number` in `dir`.
     pub(crate) fn open_local(
-        env: &E,
+        env: &Env,
         dir: &Path,
         number: u64,
         end: Option<Lsn>,
         keys: Option<&KeyRing>,
-    ) -> Result<SegmentReader<E>> {
-        let file = LocalFile::open(env, &dir.join(segment_name(number)))?;
-        SegmentReader::new(env.clone(), Box::new(file), number, end, keys)
+    ) -> Result<SegmentReader> {
+        let file = LocalFile::open(env, dir.join(segment_name(number)))?;
+        SegmentReader::new(Box::new(file), number, end, keys)
     }
 
     /// Returns the segment's header.
@@ -242,8 +238,8 @@ impl<E: Env> SegmentReader<E> {
     }
 
     /// Returns a reader over the frames in `from..limit`. `from` must be a frame boundary.
-    pub fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<E, Arc<SegmentReader<E>>> {
-        FrameReader::new(&self.env, self.clone(), &self.header, u64::MAX, from, limit).with_key(self.key.clone())
+    pub fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<Arc<SegmentReader>> {
+        FrameReader::new(self.clone(), &self.header, u64::MAX, from, limit).with_key(self.key.clone())
     }
 
     /// Reads the footer that ends at `end` and returns it with its LSN, or `None` if it is missing or invalid.
@@ -288,7 +284,7 @@ impl<E: Env> SegmentReader<E> {
     }
 }
 
-impl<E: Env> ReadAt for SegmentReader<E> {
+impl ReadAt for SegmentReader {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.source.read_at(buffer, offset)
     }
@@ -300,7 +296,7 @@ impl<E: Env> ReadAt for SegmentReader<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for SegmentReader<E> {
+impl std::fmt::Debug for SegmentReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SegmentReader({}, {:?})", self.name().display(), self.end_lsn())
     }

@@ -55,8 +55,8 @@ use super::segment::{
 use super::types::{Frame, LogOptions, Lsn, RecoveryReport};
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, logging};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, hooks};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -70,9 +70,9 @@ type Spare = (u64, u64);
 pub(super) type Replay<'a> = &'a mut dyn FnMut(Frame<'_>) -> Result<()>;
 
 /// A log that is ready for appends.
-pub(super) struct Recovered<E: Env> {
-    pub(super) segments: Segments<E>,
-    pub(super) active: PreparedSegment<E>,
+pub(super) struct Recovered {
+    pub(super) segments: Segments,
+    pub(super) active: PreparedSegment,
     pub(super) position: Position,
     /// Index of the segment being written, if the log keeps indexes.
     pub(super) index: Option<SegmentIndex>,
@@ -80,8 +80,8 @@ pub(super) struct Recovered<E: Env> {
 }
 
 /// A segment file found in the directory.
-struct DiscoveredSegment<E: Env> {
-    segment: SegmentFile<E>,
+struct DiscoveredSegment {
+    segment: SegmentFile,
     file_bytes: u64,
     key: Option<Arc<SegmentKey>>,
 }
@@ -125,14 +125,13 @@ impl ScanState {
 }
 
 /// Opens the log in `dir`.
-#[inline(never)]
-pub(super) fn recover<E: Env>(
-    env: &E,
+pub(super) fn recover(
+    env: &Env,
     dir: &Path,
     options: &LogOptions,
     layout: Layout,
     replay: Replay<'_>,
-) -> Result<Recovered<E>> {
+) -> Result<Recovered> {
     let disk = env.disk();
     let listing = list_existing_or_new(env, dir, options)?;
     if listing.segments.is_empty()
@@ -143,7 +142,7 @@ pub(super) fn recover<E: Env>(
     }
 
     let known_end = listing.known_end().lsn.max(options.durable_end.unwrap_or_default().0);
-    planted!(env, "aof_end_marker_ignored" => let known_end = 0);
+    planted!("aof_end_marker_ignored" => let known_end = 0);
     let recovery = Recovery { env, dir, options, layout, known_end };
     let (mut chain, stale) = recovery.read_headers(&listing)?;
     recovery.check_chain(&chain)?;
@@ -217,7 +216,7 @@ pub(super) fn recover<E: Env>(
 }
 
 /// Lists `dir`, which is created unless the caller knows that the log exists. Fails if the newest segment is missing.
-fn list_existing_or_new<E: Env>(env: &E, dir: &Path, options: &LogOptions) -> Result<Listing> {
+fn list_existing_or_new(env: &Env, dir: &Path, options: &LogOptions) -> Result<Listing> {
     let disk = env.disk();
     if options.durable_end.is_none() {
         disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
@@ -227,7 +226,7 @@ fn list_existing_or_new<E: Env>(env: &E, dir: &Path, options: &LogOptions) -> Re
         listed => Listing::classify(listed.map_err(|error| Error::io("list", dir, error))?),
     };
 
-    planted!(env, "aof_end_marker_ignored" => return Ok(listing));
+    planted!("aof_end_marker_ignored" => return Ok(listing));
     listing.check_newest(dir)?;
     if options.durable_end.is_some() && listing.segments.is_empty() {
         return Err(Error::corruption(dir, 0, "the log is missing"));
@@ -235,7 +234,7 @@ fn list_existing_or_new<E: Env>(env: &E, dir: &Path, options: &LogOptions) -> Re
     Ok(listing)
 }
 
-impl<E: Env> DiscoveredSegment<E> {
+impl DiscoveredSegment {
     fn closed(&self, end_lsn: u64) -> SealedSegment {
         let header = &self.segment.header;
         SealedSegment {
@@ -247,12 +246,11 @@ impl<E: Env> DiscoveredSegment<E> {
         }
     }
 
-    fn reader<'f>(&'f self, env: &E, from: u64, limit: u64) -> FrameReader<E, BorrowedFile<'f, E>> {
-        FrameReader::new(env, self.source(), &self.segment.header, self.file_bytes, from, limit)
-            .with_key(self.key.clone())
+    fn reader<'f>(&'f self, from: u64, limit: u64) -> FrameReader<BorrowedFile<'f>> {
+        FrameReader::new(self.source(), &self.segment.header, self.file_bytes, from, limit).with_key(self.key.clone())
     }
 
-    fn source(&self) -> BorrowedFile<'_, E> {
+    fn source(&self) -> BorrowedFile<'_> {
         BorrowedFile { file: &self.segment.file, path: &self.segment.path, bytes: self.file_bytes }
     }
 
@@ -268,13 +266,13 @@ fn retry_if_full<T>(prepared: Result<T>, with_reserve: impl FnOnce() -> Result<T
 }
 
 /// Creates an empty segment with `header`.
-fn create_empty_segment<E: Env>(segments: &mut Segments<E>, header: &SegmentHeader) -> Result<PreparedSegment<E>> {
+fn create_empty_segment(segments: &mut Segments, header: &SegmentHeader) -> Result<PreparedSegment> {
     // The second attempt uses the reserve.
     retry_if_full(segments.make(header, false, &mut |_| Ok(())), || segments.make(header, true, &mut |_| Ok(())))
 }
 
-struct Recovery<'a, E: Env> {
-    env: &'a E,
+struct Recovery<'a> {
+    env: &'a Env,
     dir: &'a Path,
     options: &'a LogOptions,
     layout: Layout,
@@ -282,10 +280,10 @@ struct Recovery<'a, E: Env> {
     known_end: u64,
 }
 
-impl<E: Env> Recovery<'_, E> {
+impl Recovery<'_> {
     /// Opens the live segments, oldest first. Also returns the numbers of stale segment files.
-    fn read_headers(&self, listing: &Listing) -> Result<(Vec<DiscoveredSegment<E>>, Vec<u64>)> {
-        let mut chain: Vec<DiscoveredSegment<E>> = Vec::new();
+    fn read_headers(&self, listing: &Listing) -> Result<(Vec<DiscoveredSegment>, Vec<u64>)> {
+        let mut chain: Vec<DiscoveredSegment> = Vec::new();
         let mut stale = Vec::new();
         let mut first_no = 0;
         for (number, _) in listing.segments.iter().rev() {
@@ -320,12 +318,12 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Checks that the segments belong to one log and are contiguous.
-    fn check_chain(&self, chain: &[DiscoveredSegment<E>]) -> Result<()> {
+    fn check_chain(&self, chain: &[DiscoveredSegment]) -> Result<()> {
         for pair in chain.windows(2) {
             let before = &pair[0].segment.header;
             let after = &pair[1].segment.header;
             let has_gap = after.segment_no != before.segment_no + 1;
-            planted!(self.env, "aof_gap_ignored" => let has_gap = false);
+            planted!("aof_gap_ignored" => let has_gap = false);
             if has_gap {
                 let path = self.dir.join(segment_name(before.segment_no + 1));
                 return Err(Error::corruption(&path, 0, "the segment is missing, and a later one exists"));
@@ -345,7 +343,7 @@ impl<E: Env> Recovery<'_, E> {
     /// Builds the segment set and its spare list. Spares recycled from dropped segments are returned separately. They
     /// must not be overwritten until a segment with a higher `first_no` is durable, because a crash could restore their
     /// old names.
-    fn segments(&self, listing: &Listing, chain: &[DiscoveredSegment<E>]) -> Result<(Segments<E>, Vec<Spare>)> {
+    fn segments(&self, listing: &Listing, chain: &[DiscoveredSegment]) -> Result<(Segments, Vec<Spare>)> {
         let first_no = chain.first().map_or(0, |found| found.segment.header.segment_no);
         let mut dropped = Vec::new();
         let mut segments = Segments {
@@ -368,14 +366,14 @@ impl<E: Env> Recovery<'_, E> {
         };
 
         for (number, bytes) in &listing.spares {
-            planted!(self.env, "aof_spares_forgotten" => continue);
+            planted!("aof_spares_forgotten" => continue);
             let path = self.dir.join(spare_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::Read);
             let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::read(&path, error))?.0;
 
             // A crash during a rename left this spare as a second link to a live segment.
             if chain.iter().any(|found| header == Ok(found.segment.header)) {
-                self.env.reached("aof.spare_is_live");
+                hooks::reached("aof.spare_is_live");
                 segments.remove_spare(*number)?;
             } else if header.as_ref().is_ok_and(|header| header.segment_no < first_no) {
                 dropped.push((*number, *bytes));
@@ -398,12 +396,12 @@ impl<E: Env> Recovery<'_, E> {
     ///
     /// An earlier open may have crashed between its rename and its sync. On disk, the previous copy would then still be
     /// the segment and the current one still a spare.
-    fn sync_pending_renames(&self, segments: &mut Segments<E>) -> Result<()> {
-        planted!(self.env, "aof_replaced_before_dir_sync" => return Ok(()));
+    fn sync_pending_renames(&self, segments: &mut Segments) -> Result<()> {
+        planted!("aof_replaced_before_dir_sync" => return Ok(()));
         segments.sync_dir()
     }
 
-    fn check_id(&self, found: &DiscoveredSegment<E>, lsn: u64, header: &FrameHeader, state: &ScanState) -> Result<()> {
+    fn check_id(&self, found: &DiscoveredSegment, lsn: u64, header: &FrameHeader, state: &ScanState) -> Result<()> {
         if self.options.ids_contiguous && header.kind == FrameKind::Data && header.first_id != state.next_id {
             let what = format_args!("frame begins with id {}, the next id is {}", header.first_id, state.next_id);
             return Err(found.corruption_at(lsn, what));
@@ -414,12 +412,12 @@ impl<E: Env> Recovery<'_, E> {
     /// Reads a segment that ends at `end` and replays it.
     fn replay_closed(
         &self,
-        found: &DiscoveredSegment<E>,
+        found: &DiscoveredSegment,
         end: u64,
         state: &mut ScanState,
         replay: Replay<'_>,
     ) -> Result<()> {
-        let mut reader = found.reader(self.env, found.segment.header.base_lsn, end);
+        let mut reader = found.reader(found.segment.header.base_lsn, end);
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
@@ -429,7 +427,7 @@ impl<E: Env> Recovery<'_, E> {
                 }
                 Step::End => return Ok(()),
                 Step::Bad(fault) => {
-                    planted!(self.env, "aof_gap_ignored" => return Ok(()));
+                    planted!("aof_gap_ignored" => return Ok(()));
                     return Err(
                         found.corruption_at(reader.lsn(), format_args!("frame {fault}, and a later segment exists"))
                     );
@@ -442,7 +440,7 @@ impl<E: Env> Recovery<'_, E> {
     /// torn tail.
     fn scan_last_segment(
         &self,
-        last: &DiscoveredSegment<E>,
+        last: &DiscoveredSegment,
         state: &mut ScanState,
         report: &mut RecoveryReport,
     ) -> Result<u64> {
@@ -450,7 +448,7 @@ impl<E: Env> Recovery<'_, E> {
         state.durable = state.durable.max(header.base_lsn);
         state.ts = state.ts.max(header.base_ts);
         let limit = header.base_lsn + (last.file_bytes - HEADER_BYTES as u64) / 8 * 8;
-        let mut reader = last.reader(self.env, header.base_lsn, limit);
+        let mut reader = last.reader(header.base_lsn, limit);
         let mut last_ts = 0;
         let fault = loop {
             match reader.next()? {
@@ -474,11 +472,11 @@ impl<E: Env> Recovery<'_, E> {
         }
 
         let segment = &last.segment;
-        let trailing = scan_past_bad_frame(self.env, last.source(), header, last.file_bytes, end)?;
+        let trailing = scan_past_bad_frame(last.source(), header, last.file_bytes, end)?;
         let was_durable = trailing.durable > end;
-        planted!(self.env, "aof_marks_ignored" => let was_durable = false);
+        planted!("aof_marks_ignored" => let was_durable = false);
         if was_durable {
-            self.env.reached("aof.damage_below_mark");
+            hooks::reached("aof.damage_below_mark");
             let witness = segment.offset(trailing.witness);
             let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
             return Err(last.corruption_at(end, what));
@@ -500,11 +498,11 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Warns if frames after `end` are discarded, or if the file may have been cut short there.
-    fn report_tail(&self, last: &DiscoveredSegment<E>, end: u64, state: &ScanState, discarded_bytes: u64) {
+    fn report_tail(&self, last: &DiscoveredSegment, end: u64, state: &ScanState, discarded_bytes: u64) {
         let file = last.segment.path.display();
         let offset = last.segment.offset(end);
         if discarded_bytes > 0 {
-            self.env.reached("aof.torn_tail");
+            hooks::reached("aof.torn_tail");
             logging::warn!(
                 %file,
                 offset,
@@ -518,10 +516,10 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Returns true if `last`, which ends at `end`, should be replaced by a full copy.
-    fn replaces(&self, last: &DiscoveredSegment<E>, end: u64, state: &ScanState, segments: &Segments<E>) -> bool {
+    fn replaces(&self, last: &DiscoveredSegment, end: u64, state: &ScanState, segments: &Segments) -> bool {
         let header = &last.segment.header;
         if state.copied {
-            self.env.reached("aof.name_renewed");
+            hooks::reached("aof.name_renewed");
             return true;
         }
         if segments.is_short_of_reserve() {
@@ -529,16 +527,16 @@ impl<E: Env> Recovery<'_, E> {
             return last.segment.offset(end) <= segments.copy_bytes_max();
         }
         let is_short = end - header.base_lsn < SHORT_SEGMENT_BYTES.min(self.options.segment_bytes / 8);
-        is_short && knobs::OPENS_WITH_NEW_SEGMENT.is_reached(self.env, header.epoch)
+        is_short && knobs::OPENS_WITH_NEW_SEGMENT.is_reached(header.epoch)
     }
 
     /// Hard-links `last` as a spare if a copy will replace it and the reserve needs its space. Returns the spare's
     /// number.
     fn keep_as_spare(
         &self,
-        last: &DiscoveredSegment<E>,
+        last: &DiscoveredSegment,
         state: &ScanState,
-        segments: &mut Segments<E>,
+        segments: &mut Segments,
     ) -> Result<Option<u64>> {
         if state.durable != last.segment.header.base_lsn || !segments.is_short_of_reserve() {
             return Ok(None);
@@ -556,7 +554,7 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Creates the first segment of a new log.
-    fn create_log(&self, segments: &mut Segments<E>) -> Result<(PreparedSegment<E>, Position)> {
+    fn create_log(&self, segments: &mut Segments) -> Result<(PreparedSegment, Position)> {
         let next_id = u64::from(self.options.ids_contiguous);
         let mut header = SegmentHeader {
             log_id: random_bytes(self.env),
@@ -579,11 +577,11 @@ impl<E: Env> Recovery<'_, E> {
     /// Makes the tail durable and creates the segment in which the log resumes at `end`.
     fn continue_after(
         &self,
-        last: &DiscoveredSegment<E>,
+        last: &DiscoveredSegment,
         end: u64,
         state: &ScanState,
-        segments: &mut Segments<E>,
-    ) -> Result<(PreparedSegment<E>, Position)> {
+        segments: &mut Segments,
+    ) -> Result<(PreparedSegment, Position)> {
         let old = &last.segment.header;
         let position = |segment: SegmentHeader, end, claimed| Position {
             end,
@@ -594,7 +592,7 @@ impl<E: Env> Recovery<'_, E> {
             content_end: state.content_end.max(segment.base_lsn).min(end),
         };
 
-        planted!(self.env, "aof_append_after_torn_tail" => {
+        planted!("aof_append_after_torn_tail" => {
             let full = Error::io("copy", &last.segment.path, std::io::ErrorKind::StorageFull.into());
             rewrite(segments, &last.segment,state.durable, end, full)?;
             let segment =
@@ -605,15 +603,15 @@ impl<E: Env> Recovery<'_, E> {
         });
 
         let copy_from = state.durable;
-        planted!(self.env, "aof_no_tail_rewrite" => let copy_from = end);
+        planted!("aof_no_tail_rewrite" => let copy_from = end);
         let (next_id, ts) = self.first_at_or_after(last, copy_from, end, state)?;
         let from_copy = ScanState { next_id, ts, ..*state };
         let header = self.successor(old, copy_from, &from_copy, copy_from < end);
         let add_mark = state.content_end > copy_from && !state.copied;
         self.close_unless_replaced(last, &header, segments);
-        let mut copy = |tail: &mut TailWriter<'_, E>| self.copy(last, copy_from, end, add_mark, tail);
+        let mut copy = |tail: &mut TailWriter<'_>| self.copy(last, copy_from, end, add_mark, tail);
         let prepared = retry_if_full(segments.make(&header, false, &mut copy), || {
-            self.env.reached("aof.full_disk_open");
+            hooks::reached("aof.full_disk_open");
             segments.make(&header, true, &mut copy)
         });
         let (prepared, header) = match prepared {
@@ -649,10 +647,10 @@ impl<E: Env> Recovery<'_, E> {
     /// one with the current settings.
     fn begin_with_current_settings(
         &self,
-        copied: PreparedSegment<E>,
+        copied: PreparedSegment,
         state: &ScanState,
-        segments: &mut Segments<E>,
-    ) -> Result<(PreparedSegment<E>, SegmentHeader)> {
+        segments: &mut Segments,
+    ) -> Result<(PreparedSegment, SegmentHeader)> {
         let PreparedSegment { segment, file_bytes, end_lsn, .. } = copied;
         let mut header = SegmentHeader {
             segment_no: segment.header.segment_no + 1,
@@ -670,7 +668,7 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Adds `last` to the closed segments, unless the new segment described by `header` replaces it.
-    fn close_unless_replaced(&self, last: &DiscoveredSegment<E>, header: &SegmentHeader, segments: &mut Segments<E>) {
+    fn close_unless_replaced(&self, last: &DiscoveredSegment, header: &SegmentHeader, segments: &mut Segments) {
         segments.closed.pop_back_if(|closed| closed.number == last.segment.header.segment_no);
         if header.segment_no > last.segment.header.segment_no {
             segments.closed.push_back(last.closed(header.base_lsn));
@@ -678,14 +676,8 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Returns the first record ID and the first timestamp at or after the frame boundary `lsn`.
-    fn first_at_or_after(
-        &self,
-        last: &DiscoveredSegment<E>,
-        lsn: u64,
-        end: u64,
-        state: &ScanState,
-    ) -> Result<(u64, u64)> {
-        let mut reader = last.reader(self.env, lsn, end);
+    fn first_at_or_after(&self, last: &DiscoveredSegment, lsn: u64, end: u64, state: &ScanState) -> Result<(u64, u64)> {
+        let mut reader = last.reader(lsn, end);
         let mut ts = None;
         loop {
             match reader.next()? {
@@ -731,7 +723,7 @@ impl<E: Env> Recovery<'_, E> {
         }
 
         // Compact frames store their IDs relative to the base ID, and are only known to fit with the old one.
-        planted!(self.env, "wal_compact_tail_rebased" => return header.with_compact_frames());
+        planted!("wal_compact_tail_rebased" => return header.with_compact_frames());
         SegmentHeader { base_id: old.base_id, ..header }.with_compact_frames()
     }
 
@@ -739,23 +731,23 @@ impl<E: Env> Recovery<'_, E> {
     /// `add_mark` is set.
     fn copy(
         &self,
-        last: &DiscoveredSegment<E>,
+        last: &DiscoveredSegment,
         from: u64,
         end: u64,
         add_mark: bool,
-        tail: &mut TailWriter<'_, E>,
+        tail: &mut TailWriter<'_>,
     ) -> Result<()> {
         let to = *tail.header();
         let key = segment_key(self.options.keys.as_ref(), &to, &last.segment.path)?;
         let mut stored = Vec::new();
-        let mut reader = last.reader(self.env, from, end);
+        let mut reader = last.reader(from, end);
         let mut ts = to.base_ts;
         loop {
             assert_eq!(reader.lsn(), tail.lsn(), "a copy keeps positions");
             match reader.next()? {
                 Step::Frame { lsn, header, payload } if header.is_compact => {
                     let mut encoded = [0; COMPACT_BYTES];
-                    header.encode(&last.segment.header, &frame_location(self.env, &to, lsn), &mut encoded);
+                    header.encode(&last.segment.header, &frame_location(&to, lsn), &mut encoded);
                     tail.push(&encoded)?;
                     tail.push(&payload[PREFIX_BYTES..])?;
                     tail.pad();
@@ -771,7 +763,7 @@ impl<E: Env> Recovery<'_, E> {
                         true => FrameHeader { payload_crc: crc32c(&[], &[payload]), kind: FrameKind::Mark, ..header },
                         false => header,
                     };
-                    let location = frame_location(self.env, &to, lsn);
+                    let location = frame_location(&to, lsn);
 
                     if header.tagged {
                         stored.clear();
@@ -795,7 +787,7 @@ impl<E: Env> Recovery<'_, E> {
         }
 
         if add_mark {
-            self.env.reached("aof.tail_copied");
+            hooks::reached("aof.tail_copied");
             let mark = FrameHeader {
                 payload_crc: crc32c(&[], &[&MARK_PAYLOAD]),
                 len: MARK_PAYLOAD.len() as u32,
@@ -807,21 +799,21 @@ impl<E: Env> Recovery<'_, E> {
                 durable_back: 0,
                 tag: 0,
             };
-            tail.push(&mark.encode(&frame_location(self.env, &to, end)))?;
+            tail.push(&mark.encode(&frame_location(&to, end)))?;
             tail.push(&MARK_PAYLOAD)?;
         }
         Ok(())
     }
 
     /// Builds the new segment's index from the tail frames that were copied out of `last`.
-    fn index_of_tail(&self, last: &DiscoveredSegment<E>, position: &Position) -> Result<SegmentIndex> {
+    fn index_of_tail(&self, last: &DiscoveredSegment, position: &Position) -> Result<SegmentIndex> {
         let mut index = SegmentIndex::new(position.segment.base_id);
         let base_lsn = position.segment.base_lsn;
         if base_lsn >= position.content_end {
             return Ok(index);
         }
 
-        let mut reader = last.reader(self.env, base_lsn, position.content_end);
+        let mut reader = last.reader(base_lsn, position.content_end);
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, .. } => {
@@ -837,14 +829,8 @@ impl<E: Env> Recovery<'_, E> {
     }
 
     /// Replays the last segment, whose end is known.
-    fn replay_last(
-        &self,
-        last: &DiscoveredSegment<E>,
-        end: u64,
-        state: &mut ScanState,
-        replay: Replay<'_>,
-    ) -> Result<()> {
-        let mut reader = last.reader(self.env, last.segment.header.base_lsn, end);
+    fn replay_last(&self, last: &DiscoveredSegment, end: u64, state: &mut ScanState, replay: Replay<'_>) -> Result<()> {
+        let mut reader = last.reader(last.segment.header.base_lsn, end);
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
@@ -860,7 +846,7 @@ impl<E: Env> Recovery<'_, E> {
     }
 }
 
-pub(super) fn read_header<F: DiskFile>(file: &F) -> std::io::Result<(Result<SegmentHeader, Fault>, u64)> {
+pub(super) fn read_header(file: &File) -> std::io::Result<(Result<SegmentHeader, Fault>, u64)> {
     let file_bytes = file.len()?;
     let mut bytes = vec![0; (HEADER_BYTES as u64).min(file_bytes) as usize];
     file.read_exact_at(&mut bytes, 0)?;

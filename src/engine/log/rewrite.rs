@@ -18,8 +18,8 @@ use super::recovery::read_header;
 use super::segment::{SegmentFile, Segments, frame_location};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind, hooks};
 use std::io;
 use std::path::Path;
 
@@ -31,9 +31,9 @@ const CHUNK_OFFSET: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 /// # Errors
 /// Returns `copy_error`, the error from the failed copy, if there is no spare either. Write errors are propagated. The
 /// next open resumes the work.
-pub(super) fn rewrite<E: Env>(
-    segments: &mut Segments<E>,
-    segment: &SegmentFile<E>,
+pub(super) fn rewrite(
+    segments: &mut Segments,
+    segment: &SegmentFile,
     from: u64,
     end: u64,
     copy_error: Error,
@@ -41,7 +41,7 @@ pub(super) fn rewrite<E: Env>(
     if from == end {
         return Ok(());
     }
-    planted!(segments.env, "aof_rewrite_unsaved" => {
+    planted!("aof_rewrite_unsaved" => {
         return rewrite_chunks(segment,from, end, knobs::REWRITE_CHUNK_BYTES_MAX.spec.production, |_, _| Ok(()));
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
@@ -54,17 +54,17 @@ pub(super) fn rewrite<E: Env>(
     let path = segments.dir.join(spare_name(number));
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
     let spare = opened.map_err(|error| Error::io("open", &path, error))?;
-    let step = knobs::REWRITE_CHUNK_BYTES_MAX.cap(&segments.env, bytes - CHUNK_OFFSET) / ALIGN * ALIGN;
+    let step = knobs::REWRITE_CHUNK_BYTES_MAX.cap(bytes - CHUNK_OFFSET) / ALIGN * ALIGN;
     rewrite_chunks(segment, from, end, step, |at, chunk| {
-        save(&segments.env, &spare, &segment.header, at, chunk).map_err(|error| Error::io("write", &path, error))
+        save(&spare, &segment.header, at, chunk).map_err(|error| Error::io("write", &path, error))
     })?;
-    segments.env.reached("aof.tail_rewritten");
+    hooks::reached("aof.tail_rewritten");
     Ok(())
 }
 
 /// Rewrites `from..end` of `segment` in place in `step`-byte chunks, passing each to `save` first.
-fn rewrite_chunks<E: Env>(
-    segment: &SegmentFile<E>,
+fn rewrite_chunks(
+    segment: &SegmentFile,
     from: u64,
     end: u64,
     step: u64,
@@ -81,7 +81,7 @@ fn rewrite_chunks<E: Env>(
 }
 
 /// Durably saves `chunk` in `spare`. `header` and `lsn` identify where it came from.
-fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u64, chunk: &[u8]) -> io::Result<()> {
+fn save(spare: &File, header: &SegmentHeader, lsn: u64, chunk: &[u8]) -> io::Result<()> {
     let frame = FrameHeader {
         payload_crc: crc32c(&[], &[chunk]),
         len: chunk.len() as u32,
@@ -95,21 +95,21 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
     };
 
     let mut bytes = SegmentHeader { base_lsn: lsn, epoch: 0, ..*header }.encode();
-    bytes.extend_from_slice(&frame.encode(&frame_location(env, header, lsn)));
+    bytes.extend_from_slice(&frame.encode(&frame_location(header, lsn)));
     bytes.extend_from_slice(chunk);
     spare.write_at(&bytes, 0)?;
     spare.sync(SyncKind::All)
 }
 
 /// Writes `chunk` back to `segment` at `lsn` and syncs it.
-fn write_chunk<E: Env>(segment: &SegmentFile<E>, lsn: u64, chunk: &[u8]) -> Result<()> {
+fn write_chunk(segment: &SegmentFile, lsn: u64, chunk: &[u8]) -> Result<()> {
     let written = segment.file.write_at(chunk, segment.offset(lsn));
     written.map_err(|error| Error::io("write", &segment.path, error))?;
     segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))
 }
 
 /// Restores a chunk to `segment` if the spare at `path`, whose header is `header`, holds one.
-pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, header: &SegmentHeader) -> Result<()> {
+pub(super) fn restore(env: &Env, segment: &SegmentFile, path: &Path, header: &SegmentHeader) -> Result<()> {
     if !is_chunk_of(&segment.header, header) {
         return Ok(());
     }
@@ -128,7 +128,7 @@ fn is_chunk_of(segment: &SegmentHeader, saved: &SegmentHeader) -> bool {
 }
 
 /// Reads the chunk from the spare at `path` with `header`, or returns `None` if it is incomplete.
-fn read_chunk<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
+fn read_chunk(env: &Env, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
     let spare = env.disk().open(path, OpenMode::Read)?;
     let mut frame = [0; FRAME_BYTES];
     let bytes = spare.len()?;
@@ -137,7 +137,7 @@ fn read_chunk<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
     }
 
     spare.read_exact_at(&mut frame, HEADER_BYTES as u64)?;
-    let frame = FrameHeader::decode(&frame, &frame_location(env, header, header.base_lsn));
+    let frame = FrameHeader::decode(&frame, &frame_location(header, header.base_lsn));
     let Some(frame) = frame.ok().filter(|frame| CHUNK_OFFSET + frame.stored_bytes() <= bytes) else {
         return Ok(None);
     };
@@ -169,7 +169,7 @@ impl SavedChunk {
 ///
 /// # Errors
 /// I/O errors. A concurrently removed spare is not an error.
-pub(super) fn saved_chunk<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> Result<Option<SavedChunk>> {
+pub(super) fn saved_chunk(env: &Env, dir: &Path, last: &SegmentHeader) -> Result<Option<SavedChunk>> {
     let listed = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
     for (number, _) in Listing::classify(listed).spares {
         let path = dir.join(spare_name(number));
@@ -209,7 +209,7 @@ mod tests {
         let env = TestEnv::default();
         let dir = Path::new("log");
         let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
-        let log = Log::open(env.clone(), dir, options, &mut |_| Ok(())).unwrap().0;
+        let log = Log::open(env.env(), dir, options, &mut |_| Ok(())).unwrap().0;
         let mut lsns = Vec::new();
         for byte in 1..=9 {
             let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &[&[byte; 300]] };
@@ -220,14 +220,14 @@ mod tests {
         let end = log.end().0;
         drop(log);
         let path = dir.join(segment_name(1));
-        let header = read_header(&LocalFile::open(&env, &path).unwrap()).unwrap().unwrap();
+        let header = read_header(&LocalFile::open(&env, path.clone()).unwrap()).unwrap().unwrap();
         let offset_of = |lsn: u64| HEADER_BYTES + (lsn - header.base_lsn) as usize;
         let (from, to) = (offset_of(lsns[3]), offset_of(end));
         let spare = env.disk().open(&dir.join(spare_name(90)), OpenMode::CreateNew).unwrap();
-        save(&env, &spare, &header, lsns[3], &env.read(&path)[from..to]).unwrap();
+        save(&spare, &header, lsns[3], &env.read(&path)[from..to]).unwrap();
         env.damage(&path, |bytes| bytes[from + 7..to].fill(0xaa));
 
-        let view = ReadOnlyChain::open(env.clone(), dir, None).unwrap();
+        let view = ReadOnlyChain::open(env.env(), dir, None).unwrap();
         assert!(view.seen_to(Visibility::Written).0 >= end);
         let mut salvaged = 0;
         let gaps = salvage(&env, dir, None, &mut |_| {

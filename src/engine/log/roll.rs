@@ -38,8 +38,8 @@ use super::segment::{SealedSegment, SegmentFile, Segments, SpareFile, frame_loca
 use super::types::Lsn;
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, report_panic};
-use crate::env::{DiskFile, Env, MutexGuard, SyncKind};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{MutexGuard, SyncKind, hooks};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -47,17 +47,17 @@ use std::sync::atomic::Ordering;
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
 
 /// An unfinished roll: the old segment has ended, but its successor is not durable yet.
-pub(super) struct PendingRoll<E: Env> {
-    segment: Arc<SegmentFile<E>>,
+pub(super) struct PendingRoll {
+    segment: Arc<SegmentFile>,
     sync_target: SyncTarget,
-    next: Arc<SegmentFile<E>>,
+    next: Arc<SegmentFile>,
     /// Set once the next segment has been renamed into place, when only the directory sync remains.
     is_renamed: bool,
 }
 
 /// The next segment, while it is still a spare file.
-pub(super) struct Next<E: Env> {
-    pub(super) segment: Arc<SegmentFile<E>>,
+pub(super) struct Next {
+    pub(super) segment: Arc<SegmentFile>,
     pub(super) file_bytes: u64,
     recycled: bool,
     /// Running checksum up to [`ActiveSegment::written`]. Only kept if the segment will get a FOOTER.
@@ -68,7 +68,7 @@ pub(super) struct Next<E: Env> {
     ahead: bool,
 }
 
-impl<E: Env> LogInner<E> {
+impl LogInner {
     /// Rolls to a new segment if `should_roll` returns true, and returns the active segment's base LSN. The caller must
     /// not hold any log locks.
     ///
@@ -99,7 +99,7 @@ impl<E: Env> LogInner<E> {
 
     fn end_segment_if(
         &self,
-        rolling: &mut Option<PendingRoll<E>>,
+        rolling: &mut Option<PendingRoll>,
         should_roll: impl FnOnce(&mut LogBuffer) -> bool,
     ) -> Result<()> {
         // Only one roll runs at a time.
@@ -115,7 +115,7 @@ impl<E: Env> LogInner<E> {
             }
         }
 
-        self.env.reached("aof.roll");
+        hooks::reached("aof.roll");
         // Do the steps that may run out of space first. The reserve must be complete before a new segment starts,
         // because no spare could hold a copy of that segment.
         self.check_reserve()?;
@@ -142,7 +142,7 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Runs the remaining steps of an unfinished roll.
-    pub(super) fn settle(&self, rolling: &mut Option<PendingRoll<E>>) -> Result<()> {
+    pub(super) fn settle(&self, rolling: &mut Option<PendingRoll>) -> Result<()> {
         let Some(mut ended) = rolling.take() else { return Ok(()) };
         let settled = self.poison_on_panic(|| self.switch_segment(&mut ended));
         if settled.is_err() && self.check().is_ok() {
@@ -151,7 +151,7 @@ impl<E: Env> LogInner<E> {
         settled
     }
 
-    fn switch_segment(&self, ended: &mut PendingRoll<E>) -> Result<()> {
+    fn switch_segment(&self, ended: &mut PendingRoll) -> Result<()> {
         self.check()?;
         let mut segments = if ended.is_renamed {
             self.segments.lock()
@@ -171,19 +171,19 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Writes any frames that a full disk left pending for the old segment.
-    fn flush_old_segment(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    fn flush_old_segment(&self, io: &mut ActiveSegment) -> Result<()> {
         if io.next.as_ref().is_some_and(Next::is_ahead) { Ok(()) } else { self.write_batch(io) }
     }
 
     /// Writes the header of `next` and makes it durable, together with the frames already written after it.
-    fn sync_next_header(&self, next: &SegmentFile<E>) -> Result<()> {
+    fn sync_next_header(&self, next: &SegmentFile) -> Result<()> {
         let written = next.file.write_at(&next.header.encode(), 0);
         written.map_err(|error| self.fail_unless_full(Error::io("write", &next.path, error)))?;
         next.file.sync(SyncKind::All).map_err(|error| self.fail(Error::io("sync", &next.path, error)))
     }
 
     /// Ends the active segment and sets up `spare` as its successor.
-    fn end_active(&self, spare: &SpareFile<E>, first_no: Option<u64>) -> Result<PendingRoll<E>> {
+    fn end_active(&self, spare: &SpareFile, first_no: Option<u64>) -> Result<PendingRoll> {
         let mut guard = self.io.lock();
         let io = &mut *guard;
         // A failed write may have left frames in the batch.
@@ -233,7 +233,7 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Grows the active file, if necessary, so that the FOOTER fits.
-    fn make_room_for_footer(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    fn make_room_for_footer(&self, io: &mut ActiveSegment) -> Result<()> {
         loop {
             let end = self.stage.lock().sealed_end();
             if io.active.offset(end) <= io.file_bytes {
@@ -244,7 +244,7 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Adds the active segment's FOOTER, which must end at `end`, to the batch.
-    fn stage_footer(&self, io: &mut ActiveSegment<E>, index: SegmentIndex, ts: u64, end: u64) {
+    fn stage_footer(&self, io: &mut ActiveSegment, index: SegmentIndex, ts: u64, end: u64) {
         let Some(crc) = &io.crc else { unreachable!("always present when the log keeps an index") };
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
@@ -267,14 +267,14 @@ impl<E: Env> LogInner<E> {
         };
         assert_eq!(lsn + header.frame_bytes(), end, "the FOOTER must fit its reserved space");
         let batch = &mut io.batch;
-        batch.bytes.extend_from_slice(&header.encode(&frame_location(&self.env, &io.active.header, lsn)));
+        batch.bytes.extend_from_slice(&header.encode(&frame_location(&io.active.header, lsn)));
         batch.bytes.extend_from_slice(&payload);
         batch.bytes.resize((end - batch.start) as usize, 0);
     }
 
     /// Carries the staged frames, unless everything before `target` is already written. Returns false if they cannot be
     /// carried.
-    pub(super) fn carry(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<bool> {
+    pub(super) fn carry(&self, io: &mut ActiveSegment, target: u64) -> Result<bool> {
         self.flush_old_segment(io)?;
         if io.next.as_ref().is_some_and(Next::is_ahead) {
             return Ok(false);
@@ -288,17 +288,17 @@ impl<E: Env> LogInner<E> {
             return Ok(false);
         }
 
-        stage.take(&self.env, &mut io.batch);
+        stage.take(&mut io.batch);
         drop(stage);
         self.carry_batch(io)?;
         Ok(true)
     }
 
     /// Returns true if the staged frames plus `extra_bytes` can be carried, growing the old segment file if necessary.
-    pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
+    pub(super) fn may_carry(&self, io: &mut ActiveSegment, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
         let Some(next) = &io.next else { unreachable!("a roll is in progress") };
         let end = stage.end() + extra_bytes;
-        let is_small = !knobs::CARRIED_BYTES_MAX.is_exceeded(&self.env, end - next.segment.header.base_lsn);
+        let is_small = !knobs::CARRIED_BYTES_MAX.is_exceeded(end - next.segment.header.base_lsn);
         if next.ahead || !is_small || stage.encrypts() {
             return Ok(false);
         }
@@ -314,34 +314,34 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Writes the batch past the end of the old segment, and keeps a copy for the next segment.
-    pub(super) fn carry_batch(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    pub(super) fn carry_batch(&self, io: &mut ActiveSegment) -> Result<()> {
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
-        self.env.reached("aof.carried");
+        hooks::reached("aof.carried");
         if let Some(crc) = &mut next.crc {
             crc.update(&io.batch.bytes);
         }
 
         next.carried.extend_from_slice(&io.batch.bytes);
-        planted!(self.env, "aof_carried_in_memory_only" => {
+        planted!("aof_carried_in_memory_only" => {
             io.records += std::mem::take(&mut io.batch.records);
             io.written += io.batch.bytes.len() as u64;
             io.batch.bytes.clear();
             return Ok(());
         });
-        move_headers(&self.env, &mut io.batch.bytes, io.written, &next.segment.header, &io.active.header);
+        move_headers(&mut io.batch.bytes, io.written, &next.segment.header, &io.active.header);
         self.write_batch(io)
     }
 
     /// Writes the staged frames directly to the next segment, before it becomes active.
-    pub(super) fn write_ahead(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    pub(super) fn write_ahead(&self, io: &mut ActiveSegment) -> Result<()> {
         // First write any pending batch, which may belong to either segment.
         self.write_batch(io)?;
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
-        next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
+        next.write_carried().map_err(|error| self.fail_unless_full(error))?;
         next.ahead = true;
         next.carried = Vec::new();
-        self.env.reached("aof.ahead");
-        self.stage.lock().take(&self.env, &mut io.batch);
+        hooks::reached("aof.ahead");
+        self.stage.lock().take(&mut io.batch);
         if let Some(crc) = &mut next.crc {
             crc.update(&io.batch.bytes);
         }
@@ -350,7 +350,7 @@ impl<E: Env> LogInner<E> {
 
     /// Replaces `ended` with the next segment as the active one. Returns the segment list's guard, which keeps earlier
     /// segments from being dropped until the rename is durable.
-    fn activate_next(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
+    fn activate_next(&self, ended: &SegmentFile) -> Result<MutexGuard<'_, Segments>> {
         let (mut io, mut segments) = loop {
             let io = self.io.lock();
             if let Some(segments) = self.segments.try_lock() {
@@ -362,7 +362,7 @@ impl<E: Env> LogInner<E> {
         };
 
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
-        next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
+        next.write_carried().map_err(|error| self.fail_unless_full(error))?;
         let segment = next.segment.clone();
         let file_bytes = next.file_bytes;
         let base_lsn = next.segment.header.base_lsn;
@@ -402,7 +402,7 @@ impl<E: Env> LogInner<E> {
             stage.end() > io.written
         };
         if has_staged_frames {
-            self.env.reached("aof.staged_over_roll");
+            hooks::reached("aof.staged_over_roll");
         }
 
         self.advance_written(&io);
@@ -411,19 +411,19 @@ impl<E: Env> LogInner<E> {
     }
 }
 
-impl<E: Env> Next<E> {
+impl Next {
     /// Returns true if later frames are written only to this segment.
     pub(super) fn is_ahead(&self) -> bool {
         self.ahead
     }
 
     /// Writes the carried frames to this segment.
-    fn write_carried(&mut self, env: &E) -> Result<()> {
+    fn write_carried(&mut self) -> Result<()> {
         let base_lsn = self.segment.header.base_lsn;
         let file_bytes = self.file_bytes;
         match self.carried.is_empty() {
             true => Ok(()),
-            false => self.segment.write_next(env, &mut self.carried, base_lsn, file_bytes),
+            false => self.segment.write_next(&mut self.carried, base_lsn, file_bytes),
         }
     }
 
@@ -435,13 +435,13 @@ impl<E: Env> Next<E> {
 }
 
 /// Re-encodes the frame headers in `bytes`, which starts at `lsn` and was staged for segment `from`, for segment `to`.
-fn move_headers<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, from: &SegmentHeader, to: &SegmentHeader) {
+fn move_headers(bytes: &mut [u8], lsn: u64, from: &SegmentHeader, to: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {
         let Ok(header) = StoredHeader::decode_unchecked(&bytes[at..], from) else {
             unreachable!("the frame was just staged")
         };
-        header.encode(to, &frame_location(env, to, lsn + at as u64), &mut bytes[at..]);
+        header.encode(to, &frame_location(to, lsn + at as u64), &mut bytes[at..]);
         at += header.frame_bytes() as usize;
     }
 }

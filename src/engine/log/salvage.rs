@@ -17,7 +17,7 @@ use super::read::{LocalFile, ReadAt, read_header};
 use super::scan::{FrameReader, Step, next_frame};
 use super::types::{Frame, Lsn};
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, insist, read_file};
+use aidb_env::{Env, insist, read_file};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,8 +41,8 @@ pub struct Gap {
 ///
 /// # Errors
 /// Fails if the directory cannot be listed, a file cannot be opened, a key is missing or wrong, or `visit` fails.
-pub fn salvage<E: Env>(
-    env: &E,
+pub fn salvage(
+    env: &Env,
     dir: &Path,
     keys: Option<&KeyRing>,
     visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
@@ -75,9 +75,9 @@ pub fn salvage<E: Env>(
 }
 
 /// A file wrapper that retries failed reads.
-struct RetryingFile<E: Env>(LocalFile<E>);
+struct RetryingFile(LocalFile);
 
-impl<E: Env> ReadAt for RetryingFile<E> {
+impl ReadAt for RetryingFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         insist(|| self.0.read_at(buffer, offset))
     }
@@ -89,8 +89,8 @@ impl<E: Env> ReadAt for RetryingFile<E> {
     }
 }
 
-struct Salvage<'a, E: Env> {
-    env: &'a E,
+struct Salvage<'a> {
+    env: &'a Env,
     dir: &'a Path,
     keys: Option<&'a KeyRing>,
     gaps: Vec<Gap>,
@@ -100,7 +100,7 @@ struct Salvage<'a, E: Env> {
     end: Lsn,
 }
 
-impl<E: Env> Salvage<'_, E> {
+impl Salvage<'_> {
     /// Reads the headers of all segments that belong to the log, oldest first.
     fn headers(&mut self, listing: &Listing) -> Result<Vec<SegmentHeader>> {
         let mut headers: Vec<SegmentHeader> = Vec::new();
@@ -131,7 +131,7 @@ impl<E: Env> Salvage<'_, E> {
     }
 
     fn header(&self, path: &Path) -> Result<std::result::Result<SegmentHeader, String>> {
-        let file = RetryingFile(LocalFile::open(self.env, path)?);
+        let file = RetryingFile(LocalFile::open(self.env, path.to_owned())?);
         Ok(match read_header(&file) {
             Ok(Ok(header)) => Ok(header),
             Ok(Err(fault)) => {
@@ -150,7 +150,7 @@ impl<E: Env> Salvage<'_, E> {
         visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<()> {
         let path = self.dir.join(segment_name(header.segment_no));
-        let open = || LocalFile::open(self.env, &path);
+        let open = || LocalFile::open(self.env, path.clone());
         let file = RetryingFile(match limit {
             Some(_) => open()?,
             // If the saved chunk is unreadable, fall back to the file's contents.
@@ -160,12 +160,12 @@ impl<E: Env> Salvage<'_, E> {
         let mut from = header.base_lsn;
 
         loop {
-            let frames = FrameReader::new(self.env, &file, header, file.bytes(), from, limit.unwrap_or(u64::MAX / 2));
+            let frames = FrameReader::new(&file, header, file.bytes(), from, limit.unwrap_or(u64::MAX / 2));
             let Some((bad, what)) = self.frames(frames.with_key(key.clone()), visit)? else { return Ok(()) };
             let offset = HEADER_BYTES as u64 + (bad - header.base_lsn);
             let gap = Gap { file: path.clone(), offset, from: Lsn(bad), to: Lsn(bad), what };
             self.open.get_or_insert(gap);
-            let next = next_frame(self.env, &file, header, file.bytes(), bad).unwrap_or_default();
+            let next = next_frame(&file, header, file.bytes(), bad).unwrap_or_default();
             match next.filter(|next| limit.is_none_or(|limit| *next < limit)) {
                 Some(next) => from = next,
                 None => return Ok(()),
@@ -176,7 +176,7 @@ impl<E: Env> Salvage<'_, E> {
     /// Reads frames up to the first bad one and returns its position and the reason, or `None` on reaching the limit.
     fn frames(
         &mut self,
-        mut frames: FrameReader<E, &RetryingFile<E>>,
+        mut frames: FrameReader<&RetryingFile>,
         visit: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Option<(u64, String)>> {
         loop {

@@ -13,9 +13,7 @@ use super::knobs;
 use super::read::ReadAt;
 use super::segment::frame_location;
 use crate::base::Result;
-use crate::env::CurrentEnv;
-use crate::env::Env;
-use crate::planted;
+use aidb_env::planted;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -35,14 +33,7 @@ struct Window<R> {
 
 impl<R: ReadAt> Window<R> {
     fn new(source: R, read_limit: u64) -> Window<R> {
-        Window {
-            source,
-            read_limit,
-            start: 0,
-            bytes: Vec::new(),
-            filled: 0,
-            read_size: knobs::WINDOW_BYTES.get(&CurrentEnv),
-        }
+        Window { source, read_limit, start: 0, bytes: Vec::new(), filled: 0, read_size: knobs::WINDOW_BYTES.get() }
     }
 
     /// Buffers up to `len` bytes at `offset` and returns their range in `self.bytes`.
@@ -61,7 +52,7 @@ impl<R: ReadAt> Window<R> {
         let filled_end = self.start + self.filled as u64;
         let kept = if offset >= self.start { filled_end.saturating_sub(offset) as usize } else { 0 };
         let remaining = usize::try_from(self.read_limit.saturating_sub(offset)).unwrap_or(usize::MAX);
-        knobs::WINDOW_BYTES.record(&CurrentEnv, self.filled > 0);
+        knobs::WINDOW_BYTES.record(self.filled > 0);
         self.bytes.copy_within(self.filled - kept..self.filled, 0);
         self.start = offset;
         self.filled = kept;
@@ -70,7 +61,7 @@ impl<R: ReadAt> Window<R> {
             self.bytes.resize(wanted, 0);
         }
 
-        self.read_size = (2 * self.read_size).min(knobs::WINDOW_BYTES.get(&CurrentEnv));
+        self.read_size = (2 * self.read_size).min(knobs::WINDOW_BYTES.get());
         self.filled += self.source.read_at(&mut self.bytes[kept..wanted], offset + kept as u64)?;
         Ok(())
     }
@@ -95,8 +86,7 @@ pub(super) enum Step<'a> {
 }
 
 /// Reads frames in order.
-pub struct FrameReader<E: Env, R> {
-    env: E,
+pub struct FrameReader<R> {
     window: Window<R>,
     header: SegmentHeader,
     file_bytes: u64,
@@ -111,21 +101,13 @@ pub struct FrameReader<E: Env, R> {
     ts: u64,
 }
 
-impl<E: Env, R: ReadAt> FrameReader<E, R> {
+impl<R: ReadAt> FrameReader<R> {
     /// Creates a reader over the frames in `from..limit`. `file_bytes` is the length of `source`.
-    pub(super) fn new(
-        env: &E,
-        source: R,
-        header: &SegmentHeader,
-        file_bytes: u64,
-        from: u64,
-        limit: u64,
-    ) -> FrameReader<E, R> {
+    pub(super) fn new(source: R, header: &SegmentHeader, file_bytes: u64, from: u64, limit: u64) -> FrameReader<R> {
         assert!(header.base_lsn <= from && from <= limit, "a reader starts inside its segment");
         let read_limit = file_bytes.min(offset_of(header, limit));
         let window = Window::new(source, read_limit);
         FrameReader {
-            env: env.clone(),
             window,
             header: *header,
             file_bytes,
@@ -139,16 +121,15 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
     }
 
     /// Decrypts payloads with `key`.
-    pub(super) fn with_key(mut self, key: Option<Arc<SegmentKey>>) -> FrameReader<E, R> {
+    pub(super) fn with_key(mut self, key: Option<Arc<SegmentKey>>) -> FrameReader<R> {
         self.key = key;
         self
     }
 
     /// Starts with small reads, because the caller may need only a few frames.
-    pub fn probing(mut self) -> FrameReader<E, R> {
-        self.window.read_size = knobs::PROBE_BYTES.get(&self.env);
-        knobs::PROBE_BYTES
-            .record(&self.env, self.window.read_limit > self.offset(self.lsn) + self.window.read_size as u64);
+    pub fn probing(mut self) -> FrameReader<R> {
+        self.window.read_size = knobs::PROBE_BYTES.get();
+        knobs::PROBE_BYTES.record(self.window.read_limit > self.offset(self.lsn) + self.window.read_size as u64);
         self
     }
 
@@ -204,11 +185,11 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         }
 
         let offset = offset_of(&self.header, lsn);
-        let location = frame_location(&self.env, &self.header, lsn);
+        let location = frame_location(&self.header, lsn);
         let range = self.window.get(offset, FRAME_BYTES)?;
         let bytes = &self.window.bytes[range];
         let decoded = StoredHeader::decode(bytes, &self.header, &location);
-        planted!(self.env, "aof_no_crc" => let decoded =
+        planted!("aof_no_crc" => let decoded =
             StoredHeader::decode_unchecked(bytes, &self.header).map_err(|_| Fault::Blank));
         let mut stored_header = match decoded {
             Ok(header) => header,
@@ -235,7 +216,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         let frame = self.window.get(offset, header_bytes + header.stored_bytes() as usize)?;
         let stored = (frame.start + header_bytes).min(frame.end)..frame.end;
         let is_valid = header.payload_is_good(&self.window.bytes[stored.clone()]);
-        planted!(self.env, "aof_no_crc" => let is_valid = true);
+        planted!("aof_no_crc" => let is_valid = true);
         if !is_valid {
             return Ok(Some(Err(Fault::PayloadChecksum)));
         }
@@ -283,14 +264,13 @@ pub(crate) struct TrailingScan {
 }
 
 /// Returns how much to read next in a search through `remaining_bytes`.
-fn search_bytes(env: &impl Env, remaining_bytes: u64) -> usize {
-    knobs::SEARCH_BYTES.cap(env, usize::try_from(remaining_bytes).unwrap_or(usize::MAX))
+fn search_bytes(remaining_bytes: u64) -> usize {
+    knobs::SEARCH_BYTES.cap(usize::try_from(remaining_bytes).unwrap_or(usize::MAX))
 }
 
 /// Passes each valid frame header between `from` and the end of the file to `visit`, along with its position. If
 /// `visit` breaks, returns that position.
-fn search_headers<E: Env>(
-    env: &E,
+fn search_headers(
     source: impl ReadAt,
     segment: &SegmentHeader,
     file_bytes: u64,
@@ -305,7 +285,7 @@ fn search_headers<E: Env>(
             return Ok(None);
         }
 
-        let wanted = search_bytes(env, file_bytes - offset);
+        let wanted = search_bytes(file_bytes - offset);
         let range = window.get(offset, wanted)?;
         let bytes = &window.bytes[range];
 
@@ -315,7 +295,7 @@ fn search_headers<E: Env>(
         let mut at = 0;
         while at + header_bytes <= bytes.len() {
             if StoredHeader::may_be_at(&bytes[at..], segment)
-                && let Ok(header) = StoredHeader::decode(&bytes[at..], segment, &frame_location(env, segment, lsn))
+                && let Ok(header) = StoredHeader::decode(&bytes[at..], segment, &frame_location(segment, lsn))
                 && visit(lsn, header).is_break()
             {
                 return Ok(Some(lsn));
@@ -331,15 +311,14 @@ fn search_headers<E: Env>(
 }
 
 /// Checks every 8-byte boundary from `bad` to the end of the file for valid frame headers.
-pub(crate) fn scan_past_bad_frame<E: Env>(
-    env: &E,
+pub(crate) fn scan_past_bad_frame(
     source: impl ReadAt,
     segment: &SegmentHeader,
     file_bytes: u64,
     bad: u64,
 ) -> Result<TrailingScan> {
     let mut trailing = TrailingScan { end: bad, ..TrailingScan::default() };
-    search_headers(env, source, segment, file_bytes, bad, |lsn, header| {
+    search_headers(source, segment, file_bytes, bad, |lsn, header| {
         if let Some(durable) = header.fields.durable(lsn).filter(|durable| *durable > trailing.durable) {
             trailing = TrailingScan { durable, witness: lsn, ..trailing };
         }
@@ -350,12 +329,11 @@ pub(crate) fn scan_past_bad_frame<E: Env>(
 }
 
 /// Returns the position of the first valid frame header after `bad`.
-pub(super) fn next_frame<E: Env>(
-    env: &E,
+pub(super) fn next_frame(
     source: impl ReadAt,
     segment: &SegmentHeader,
     file_bytes: u64,
     bad: u64,
 ) -> Result<Option<u64>> {
-    search_headers(env, source, segment, file_bytes, bad + format::ALIGN, |_, _| ControlFlow::Break(()))
+    search_headers(source, segment, file_bytes, bad + format::ALIGN, |_, _| ControlFlow::Break(()))
 }

@@ -9,20 +9,20 @@ use super::types::SegmentInfo;
 use super::verify::{VerifyReport, verify_sealed};
 use crate::base::logging;
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, insist};
+use aidb_env::{Mutex, OpenMode, insist};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The log's latest corrupt segment.
-pub(super) struct SegmentDamage<E: Env> {
+pub(super) struct SegmentDamage {
     /// The segment number, or 0 if no corruption has been found.
     number: AtomicU64,
-    error: Mutex<E, Option<Error>>,
+    error: Mutex<Option<Error>>,
 }
 
-impl<E: Env> Default for SegmentDamage<E> {
+impl Default for SegmentDamage {
     fn default() -> Self {
-        SegmentDamage { number: AtomicU64::new(0), error: Mutex::<E, _>::new(None) }
+        SegmentDamage { number: AtomicU64::new(0), error: Mutex::new(None) }
     }
 }
 
@@ -46,7 +46,7 @@ impl ReadAt for ThrottledReader<'_> {
     }
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Verifies a sealed segment, bypassing the page cache, and records any corruption.
     pub(crate) fn scrub_segment(&self, segment: &SegmentInfo, pace: Pace<'_>) {
         let Some(end) = segment.end_lsn.filter(|end| *end <= self.durable()) else { return };
@@ -61,7 +61,7 @@ impl<E: Env> Log<E> {
         let mut report = VerifyReport::default();
         let verified = self
             .open_segment(segment.number)
-            .and_then(|reader| verify_sealed(self.env(), &ThrottledReader(&reader, pace), end.0, &mut report));
+            .and_then(|reader| verify_sealed(&ThrottledReader(&reader, pace), end.0, &mut report));
         let problem =
             report.faults.first().map(|problem| Error::corruption(&segment.path, problem.offset, &problem.what));
         if let Some(error) = &problem.or(verified.err()) {

@@ -8,6 +8,7 @@ use super::tests::crash_everywhere;
 use super::*;
 use crate::base::checksum::Crc64;
 use crate::base::{ErrorKind, Result};
+use aidb_env::testing::plant;
 use std::path::Path;
 
 const DIR: &str = "log";
@@ -16,11 +17,11 @@ fn options(segment_bytes: u64) -> LogOptions {
     LogOptions { segment_bytes, index: true, ids_contiguous: true, ..LogOptions::default() }
 }
 
-fn open(env: &TestEnv, segment_bytes: u64) -> (Log<TestEnv>, RecoveryReport) {
-    Log::open(env.clone(), Path::new(DIR), options(segment_bytes), &mut |_| Ok(())).unwrap()
+fn open(env: &TestEnv, segment_bytes: u64) -> (Log, RecoveryReport) {
+    Log::open(env.env(), Path::new(DIR), options(segment_bytes), &mut |_| Ok(())).unwrap()
 }
 
-fn append(log: &Log<TestEnv>, kind: FrameKind, count: u16, len: usize) -> Result<Appended> {
+fn append(log: &Log, kind: FrameKind, count: u16, len: usize) -> Result<Appended> {
     let first_id = (kind != FrameKind::Data).then_some(0);
     log.append(&Append { kind, count, first_id, tag: 0, parts: &[&vec![7; len]] })
 }
@@ -109,7 +110,7 @@ fn the_footer_matches_a_scan() {
 #[test]
 fn an_index_that_points_past_its_frames_is_detected() {
     let env = TestEnv::default();
-    env.plant("aof_index_points_past");
+    plant("aof_index_points_past");
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_workload(&env, 65536)));
     assert!(result.is_err());
 }
@@ -146,7 +147,7 @@ fn a_frame_that_goes_back_in_time_is_corruption() {
         let frame = FrameHeader::decode(&bytes[at..], &location).unwrap();
         bytes[at..at + FRAME_BYTES].copy_from_slice(&FrameHeader { ts: frame.ts - 1, ..frame }.encode(&location));
     });
-    let opened = Log::open(env, Path::new(DIR), options(65536), &mut |_| Ok(()));
+    let opened = Log::open(env.env(), Path::new(DIR), options(65536), &mut |_| Ok(()));
     let error = opened.map(drop).unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::Corruption { file: path, offset: at as u64 });
     assert!(error.to_string().contains("goes back in time"), "{error}");

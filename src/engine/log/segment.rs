@@ -29,9 +29,8 @@ use crate::base::checksum::Crc64;
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, settle_full, write_zeros};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind, hooks, settle_full};
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,16 +47,14 @@ const RESERVE_FILES: usize = 2;
 /// Size of the MARK that recovery may append to a copied tail.
 pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
-
 /// Returns the location to checksum for the frame at `lsn`.
-pub(crate) fn frame_location<E: Env>(env: &E, header: &SegmentHeader, lsn: u64) -> FrameLocation {
-    planted!(env, "aof_no_lsn_in_crc" => return FrameLocation::default());
+pub(crate) fn frame_location(header: &SegmentHeader, lsn: u64) -> FrameLocation {
+    planted!("aof_no_lsn_in_crc" => return FrameLocation::default());
     header.location(lsn)
 }
 
 /// Returns sixteen random bytes.
-pub(crate) fn random_bytes<E: Env>(env: &E) -> [u8; 16] {
+pub(crate) fn random_bytes(env: &Env) -> [u8; 16] {
     let mut out = [0; 16];
     let words = [env.rand_u64(), env.rand_u64()];
     for (at, byte) in out.iter_mut().enumerate() {
@@ -67,13 +64,13 @@ pub(crate) fn random_bytes<E: Env>(env: &E) -> [u8; 16] {
 }
 
 /// An open segment.
-pub(super) struct SegmentFile<E: Env> {
-    pub(super) file: Arc<FileOf<E>>,
+pub(super) struct SegmentFile {
+    pub(super) file: Arc<File>,
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
 }
 
-impl<E: Env> SegmentFile<E> {
+impl SegmentFile {
     /// Returns the offset of `lsn` in the file.
     pub(super) fn offset(&self, lsn: u64) -> u64 {
         assert!(lsn >= self.header.base_lsn, "a position lies in its segment");
@@ -84,31 +81,31 @@ impl<E: Env> SegmentFile<E> {
     ///
     /// # Errors
     /// [`ErrorKind::NoSpace`] means that the write is incomplete.
-    pub(super) fn write(&self, env: &E, bytes: &[u8], lsn: u64, file_bytes: u64) -> Result<()> {
+    pub(super) fn write(&self, bytes: &[u8], lsn: u64, file_bytes: u64) -> Result<()> {
         let offset = self.offset(lsn);
         assert!(offset + bytes.len() as u64 <= file_bytes, "frames are staged where there is space");
-        self.check_write(env, bytes, offset, self.file.write_at(bytes, offset))
+        self.check_write(bytes, offset, self.file.write_at(bytes, offset))
     }
 
     /// Like [`write`](Self::write), but for sequential writes, so it may clobber whatever follows `bytes` in the file.
     ///
     /// # Errors
     /// Same as [`write`](Self::write).
-    pub(super) fn write_next(&self, env: &E, bytes: &mut Vec<u8>, lsn: u64, file_bytes: u64) -> Result<()> {
+    pub(super) fn write_next(&self, bytes: &mut Vec<u8>, lsn: u64, file_bytes: u64) -> Result<()> {
         let offset = self.offset(lsn);
         let len = bytes.len();
         assert!(offset + len as u64 <= file_bytes, "frames are staged where there is space");
         let written = self.file.write_over(bytes, offset, file_bytes);
         // The write may have padded the buffer with zeros.
         bytes.truncate(len);
-        self.check_write(env, bytes, offset, written)
+        self.check_write(bytes, offset, written)
     }
 
     /// Converts a write result. Running out of space counts as success if all the bytes are in the file anyway.
-    fn check_write(&self, env: &E, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
+    fn check_write(&self, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
         let failed = |error| Error::io("write", &self.path, error);
-        planted!(env, "aof_refused_frame_whole" => return written.map_err(failed));
-        settle_full(&*self.file, bytes, offset, written).map_err(failed)
+        planted!("aof_refused_frame_whole" => return written.map_err(failed));
+        settle_full(&self.file, bytes, offset, written).map_err(failed)
     }
 
     /// Grows the file from `file_bytes` to at least `need`, preallocating up to `limit` if there is space, and returns
@@ -121,8 +118,7 @@ impl<E: Env> SegmentFile<E> {
         let step = preallocation_step(file_bytes, stream);
         let ahead = need.next_multiple_of(step).min(limit).max(need);
         let add = |to| {
-            let added =
-                if stream { self.file.allocate(file_bytes, to) } else { write_zeros(&*self.file, file_bytes, to) };
+            let added = if stream { self.file.allocate(file_bytes, to) } else { self.file.write_zeros(file_bytes, to) };
             added.map_err(|error| Error::io("write", &self.path, error))
         };
         match add(ahead) {
@@ -134,25 +130,24 @@ impl<E: Env> SegmentFile<E> {
 
 /// Returns the step by which a file of `file_bytes` grows.
 fn preallocation_step(file_bytes: u64, stream: bool) -> u64 {
-    if knobs::STREAM_AHEAD_BLOCKS.record(&CurrentEnv, stream) {
-        return knobs::STREAM_AHEAD_BLOCKS.get(&CurrentEnv) * BLOCK_BYTES;
+    if knobs::STREAM_AHEAD_BLOCKS.record(stream) {
+        return knobs::STREAM_AHEAD_BLOCKS.get() * BLOCK_BYTES;
     }
-    let step_min = knobs::AHEAD_BLOCKS_MIN.get(&CurrentEnv) * BLOCK_BYTES;
-    let step_max = knobs::AHEAD_BLOCKS_MAX.get(&CurrentEnv) * BLOCK_BYTES;
-    knobs::AHEAD_BLOCKS_MIN.record(&CurrentEnv, file_bytes > step_min);
-    knobs::AHEAD_BLOCKS_MAX.record(&CurrentEnv, file_bytes > step_max);
+    let step_min = knobs::AHEAD_BLOCKS_MIN.get() * BLOCK_BYTES;
+    let step_max = knobs::AHEAD_BLOCKS_MAX.get() * BLOCK_BYTES;
+    knobs::AHEAD_BLOCKS_MIN.record(file_bytes > step_min);
+    knobs::AHEAD_BLOCKS_MAX.record(file_bytes > step_max);
     file_bytes.max(step_min).min(step_max)
 }
 
 /// Returns the maximum preallocation for an idle segment, given the full segment size `segment_bytes`.
 pub(super) fn ahead_bytes_min(segment_bytes: u64) -> u64 {
-    (segment_bytes / 8 / BLOCK_BYTES * BLOCK_BYTES)
-        .clamp(BLOCK_BYTES, knobs::AHEAD_BLOCKS_MIN.get(&CurrentEnv) * BLOCK_BYTES)
+    (segment_bytes / 8 / BLOCK_BYTES * BLOCK_BYTES).clamp(BLOCK_BYTES, knobs::AHEAD_BLOCKS_MIN.get() * BLOCK_BYTES)
 }
 
 /// Writes zeros over `from..to`.
-fn zero<F: DiskFile>(file: &F, path: &Path, from: u64, to: u64) -> Result<()> {
-    write_zeros(file, from, to).map_err(|error| Error::io("write", path, error))
+fn zero(file: &File, path: &Path, from: u64, to: u64) -> Result<()> {
+    file.write_zeros(from, to).map_err(|error| Error::io("write", path, error))
 }
 
 /// Creates and syncs a zero-filled file of size `bytes`, removing it on failure. If `stream` is set, the space is
@@ -160,13 +155,13 @@ fn zero<F: DiskFile>(file: &F, path: &Path, from: u64, to: u64) -> Result<()> {
 ///
 /// # Errors
 /// Any I/O error.
-pub(super) fn create_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool) -> Result<()> {
-    let fill = |file: &FileOf<E>| {
+pub(super) fn create_spare(env: &Env, path: &Path, bytes: u64, stream: bool) -> Result<()> {
+    let fill = |file: &File| {
         if stream {
             let allocated = file.allocate(0, bytes).and_then(|()| file.sync(SyncKind::All));
             return allocated.map_err(|error| Error::io("allocate", path, error));
         }
-        let step = knobs::SPARE_STEP_BYTES.cap(env, bytes).max(1);
+        let step = knobs::SPARE_STEP_BYTES.cap(bytes).max(1);
         for from in (0..bytes).step_by(step as usize) {
             zero(file, path, from, bytes.min(from + step))?;
             file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))?;
@@ -182,20 +177,20 @@ pub(super) fn create_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: boo
 }
 
 /// Buffers frames and writes them in large chunks when copying a recovered tail.
-pub(super) struct TailWriter<'s, E: Env> {
-    segment: &'s SegmentFile<E>,
+pub(super) struct TailWriter<'s> {
+    segment: &'s SegmentFile,
     buffer: Vec<u8>,
     lsn: u64,
     crc: Crc64,
 }
 
-impl<E: Env> TailWriter<'_, E> {
+impl TailWriter<'_> {
     /// Appends `bytes` to the tail.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         // A frame may be so large that another copy of it does not fit in memory.
-        for chunk in bytes.chunks(knobs::COPY_BYTES.get(&CurrentEnv)) {
+        for chunk in bytes.chunks(knobs::COPY_BYTES.get()) {
             self.buffer.extend_from_slice(chunk);
-            if knobs::COPY_BYTES.is_reached(&CurrentEnv, self.buffer.len()) {
+            if knobs::COPY_BYTES.is_reached(self.buffer.len()) {
                 self.flush()?;
             }
         }
@@ -243,15 +238,15 @@ pub(super) struct SealedSegment {
 }
 
 /// An open spare file that is about to become a segment.
-pub(super) struct SpareFile<E: Env> {
-    file: Arc<FileOf<E>>,
+pub(super) struct SpareFile {
+    file: Arc<File>,
     path: PathBuf,
     number: u64,
     file_bytes: u64,
     recycled: bool,
 }
 
-impl<E: Env> SpareFile<E> {
+impl SpareFile {
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
     }
@@ -262,14 +257,14 @@ impl<E: Env> SpareFile<E> {
     }
 
     /// Wraps the file as a segment with `header`. It joins the log only once it is [renamed](Segments::name).
-    pub(super) fn segment(&self, header: SegmentHeader) -> SegmentFile<E> {
+    pub(super) fn segment(&self, header: SegmentHeader) -> SegmentFile {
         SegmentFile { file: self.file.clone(), path: self.path.clone(), header }
     }
 }
 
 /// A newly created segment that is ready for appends.
-pub(super) struct PreparedSegment<E: Env> {
-    pub(super) segment: SegmentFile<E>,
+pub(super) struct PreparedSegment {
+    pub(super) segment: SegmentFile,
     pub(super) file_bytes: u64,
     pub(super) end_lsn: u64,
     /// Running checksum of the bytes written so far.
@@ -277,11 +272,11 @@ pub(super) struct PreparedSegment<E: Env> {
 }
 
 /// A callback that writes a new segment's initial frames before it is renamed into place.
-pub(super) type Fill<'a, E> = &'a mut dyn FnMut(&mut TailWriter<'_, E>) -> Result<()>;
+pub(super) type Fill<'a> = &'a mut dyn FnMut(&mut TailWriter<'_>) -> Result<()>;
 
 /// Tracks a log's segments and spare files.
-pub(super) struct Segments<E: Env> {
-    pub(super) env: E,
+pub(super) struct Segments {
+    pub(super) env: Env,
     pub(super) dir: PathBuf,
     pub(super) segment_bytes: u64,
     /// The size of new segments, which is `segment_bytes` unless it was lowered at runtime.
@@ -307,10 +302,10 @@ pub(super) struct Segments<E: Env> {
     /// The directory has unsynced changes, because no file descriptor was available to sync it.
     pub(super) is_unsynced: bool,
     /// Segments that are open for reading, by number.
-    pub(super) readers: SortedMap<u64, Weak<SegmentReader<E>>>,
+    pub(super) readers: SortedMap<u64, Weak<SegmentReader>>,
 }
 
-impl<E: Env> Segments<E> {
+impl Segments {
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -349,8 +344,8 @@ impl<E: Env> Segments<E> {
         &mut self,
         header: &SegmentHeader,
         use_reserve: bool,
-        fill: Fill<'_, E>,
-    ) -> Result<PreparedSegment<E>> {
+        fill: Fill<'_>,
+    ) -> Result<PreparedSegment> {
         let spare_file = self.take_spare(use_reserve)?;
         let header = SegmentHeader { first_no: self.first_no().unwrap_or(header.segment_no), ..*header };
         let mut segment = spare_file.segment(header);
@@ -370,7 +365,7 @@ impl<E: Env> Segments<E> {
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
-    fn take_spare(&mut self, use_reserve: bool) -> Result<SpareFile<E>> {
+    fn take_spare(&mut self, use_reserve: bool) -> Result<SpareFile> {
         let keep = if use_reserve { 0 } else { RESERVE_FILES };
         // Take the longest spare, leaving the short ones as the reserve.
         self.spares.order_by_key(|(number, bytes)| (*bytes, *number));
@@ -406,7 +401,7 @@ impl<E: Env> Segments<E> {
         if !self.encrypts() {
             return Ok(false);
         }
-        let file = LocalFile::open(&self.env, &self.path(&spare_name(number)))?;
+        let file = LocalFile::open(&self.env, self.path(&spare_name(number)))?;
         let mut header = vec![0; HEADER_BYTES];
         file.read_at(&mut header, 0)?;
         let is_new = header.iter().all(|byte| *byte == 0);
@@ -423,9 +418,9 @@ impl<E: Env> Segments<E> {
 
     /// Zeroes the old contents of `spare_file`. The header is left intact, so that an interrupted wipe is detected and
     /// redone.
-    fn wiped(&mut self, spare_file: SpareFile<E>) -> Result<SpareFile<E>> {
+    fn wiped(&mut self, spare_file: SpareFile) -> Result<SpareFile> {
         let wiped = zero(
-            &*spare_file.file,
+            &spare_file.file,
             &spare_file.path,
             HEADER_BYTES as u64,
             spare_file.file_bytes.max(HEADER_BYTES as u64),
@@ -445,8 +440,8 @@ impl<E: Env> Segments<E> {
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
-    pub(super) fn take_allocated_spare(&mut self) -> Result<SpareFile<E>> {
-        let blocks = knobs::NEXT_BLOCKS.cap(&self.env, self.next_segment_bytes.div_ceil(BLOCK_BYTES));
+    pub(super) fn take_allocated_spare(&mut self) -> Result<SpareFile> {
+        let blocks = knobs::NEXT_BLOCKS.cap(self.next_segment_bytes.div_ceil(BLOCK_BYTES));
         match self.take_spare_of_size((blocks * BLOCK_BYTES).min(self.next_segment_bytes)) {
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
                 self.take_spare_of_size(NEXT_BYTES_FULL.min(self.segment_bytes))
@@ -455,7 +450,7 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    fn take_spare_of_size(&mut self, bytes: u64) -> Result<SpareFile<E>> {
+    fn take_spare_of_size(&mut self, bytes: u64) -> Result<SpareFile> {
         let mut spare_file = self.take_spare(false)?;
         if spare_file.file_bytes >= bytes {
             return Ok(spare_file);
@@ -476,7 +471,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Puts an unused file back among the spares, or removes it if it was newly created.
-    pub(super) fn put_back(&mut self, spare_file: SpareFile<E>) {
+    pub(super) fn put_back(&mut self, spare_file: SpareFile) {
         if spare_file.recycled {
             self.spares.push((spare_file.number, spare_file.file_bytes));
         } else {
@@ -493,13 +488,7 @@ impl<E: Env> Segments<E> {
 
     /// Writes and syncs the header and tail, and preallocates more space unless `is_full` is set. Returns the new file
     /// length, the end LSN and the checksum of the bytes written.
-    fn fill(
-        &self,
-        segment: &SegmentFile<E>,
-        file_bytes: u64,
-        is_full: bool,
-        fill: Fill<'_, E>,
-    ) -> Result<(u64, u64, Crc64)> {
+    fn fill(&self, segment: &SegmentFile, file_bytes: u64, is_full: bool, fill: Fill<'_>) -> Result<(u64, u64, Crc64)> {
         let write_error = |error| Error::io("write", &segment.path, error);
         let header = segment.header.encode();
         segment.file.write_at(&header, 0).map_err(write_error)?;
@@ -510,10 +499,10 @@ impl<E: Env> Segments<E> {
         writer.flush()?;
         let TailWriter { lsn: end_lsn, crc, .. } = writer;
         let end = segment.offset(end_lsn);
-        let step = knobs::AHEAD_BLOCKS_MIN.get(&self.env) * BLOCK_BYTES;
+        let step = knobs::AHEAD_BLOCKS_MIN.get() * BLOCK_BYTES;
         let ahead = if is_full { end } else { (end + 1).next_multiple_of(step).min(self.segment_bytes) };
         let ahead = ahead.max(end).max(file_bytes);
-        zero(&*segment.file, &segment.path, end.max(file_bytes), ahead)?;
+        zero(&segment.file, &segment.path, end.max(file_bytes), ahead)?;
         segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))?;
         assert!(end_lsn.is_multiple_of(ALIGN), "a tail consists of whole frames");
         Ok((ahead, end_lsn, crc))
@@ -522,7 +511,7 @@ impl<E: Env> Segments<E> {
     /// Renames a complete file of `file_bytes` to its segment name, replacing any obsolete segment with that number,
     /// and returns the path. Other threads may write to it immediately, but nothing is durable until
     /// [`sync_name`](Self::sync_name).
-    pub(super) fn name(&mut self, segment: &SegmentFile<E>, file_bytes: u64) -> Result<PathBuf> {
+    pub(super) fn name(&mut self, segment: &SegmentFile, file_bytes: u64) -> Result<PathBuf> {
         let number = segment.header.segment_no;
         assert!(self.closed.back().is_none_or(|last| last.number + 1 == number), "the chain has no gap");
         let path = self.path(&segment_name(number));
@@ -534,7 +523,7 @@ impl<E: Env> Segments<E> {
 
     /// Syncs the directory so that the rename of a new segment or of the end marker is durable.
     pub(super) fn sync_name(&mut self) -> Result<()> {
-        planted!(self.env, "aof_no_dir_sync_on_roll" => return Ok(()));
+        planted!("aof_no_dir_sync_on_roll" => return Ok(()));
         self.sync_dir()
     }
 
@@ -542,7 +531,7 @@ impl<E: Env> Segments<E> {
     ///
     /// A segment keeps its preallocated space for recycling, unless it ended early, either at the switch to compact
     /// frames or [mostly unused](Self::is_mostly_unused).
-    pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
+    pub(super) fn shorten_last(&mut self, file: &SegmentFile) {
         let Some(last) = self.closed.back() else { return };
         let used = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES);
         let is_switching = !last.header.is_compact() && self.active.as_ref().is_some_and(SegmentHeader::is_compact);
@@ -551,7 +540,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Trims the segment that recovery has read up to `end`, if it is now closed and mostly unused.
-    pub(super) fn shorten_recovered(&mut self, file: &SegmentFile<E>, end: u64) {
+    pub(super) fn shorten_recovered(&mut self, file: &SegmentFile, end: u64) {
         let used = file.offset(end).next_multiple_of(BLOCK_BYTES);
         if self.closed.iter().rev().any(|closed| closed.header == file.header && self.is_mostly_unused(closed, used)) {
             self.truncate_closed(file, used);
@@ -563,11 +552,11 @@ impl<E: Env> Segments<E> {
     fn is_mostly_unused(&self, segment: &SealedSegment, used: u64) -> bool {
         self.has_footers
             && segment.file_bytes > 2 * used
-            && knobs::AHEAD_BLOCKS_MAX.is_exceeded(&self.env, (segment.file_bytes - used) / BLOCK_BYTES)
+            && knobs::AHEAD_BLOCKS_MAX.is_exceeded((segment.file_bytes - used) / BLOCK_BYTES)
     }
 
     /// Truncates a closed segment to at most `bytes`. Errors are ignored, because they only waste space.
-    fn truncate_closed(&mut self, file: &SegmentFile<E>, bytes: u64) {
+    fn truncate_closed(&mut self, file: &SegmentFile, bytes: u64) {
         if let Some(closed) = self.closed.iter_mut().rfind(|closed| closed.number == file.header.segment_no)
             && closed.file_bytes > bytes
             && file.file.truncate(bytes).is_ok()
@@ -629,7 +618,7 @@ impl<E: Env> Segments<E> {
             }
         }
 
-        planted!(self.env, "aof_no_reserve" => return Ok(()));
+        planted!("aof_no_reserve" => return Ok(()));
         while self.spares.len() < RESERVE_FILES {
             if !self.add_reserve()? {
                 break;
@@ -649,7 +638,7 @@ impl<E: Env> Segments<E> {
                 Ok(true)
             }
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
-                self.env.reached("aof.no_reserve");
+                hooks::reached("aof.no_reserve");
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -689,7 +678,7 @@ impl<E: Env> Segments<E> {
         }
         let Some(oldest) = self.closed.front() else { return Ok(false) };
         let end = oldest.end_lsn;
-        planted!(self.env, "aof_truncate_too_far" => let end = oldest.base_lsn + 1);
+        planted!("aof_truncate_too_far" => let end = oldest.base_lsn + 1);
         if end > lsn {
             return Ok(false);
         }
@@ -707,7 +696,7 @@ impl<E: Env> Segments<E> {
         // Do not let a large file join the reserve, where it would hold on to its space.
         let should_recycle = should_recycle && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
         if self.may_recycle(number) && should_recycle {
-            self.env.reached("aof.recycle");
+            hooks::reached("aof.recycle");
             let spare = (self.spare_next, file_bytes);
             let to = self.path(&spare_name(spare.0));
             self.env.disk().rename(&path, &to).map_err(|error| Error::io("rename", &path, error))?;
@@ -725,7 +714,7 @@ impl<E: Env> Segments<E> {
     }
 
     fn sync_dropped(&mut self) -> Result<()> {
-        planted!(self.env, "aof_recycle_before_dir_sync" => return Ok(()));
+        planted!("aof_recycle_before_dir_sync" => return Ok(()));
         self.sync_dir()
     }
 
@@ -765,7 +754,7 @@ impl<E: Env> Segments<E> {
         for number in numbers {
             // This coverage point is not declared, because it needs a file system that loses directory updates, and the
             // simulated one journals them.
-            self.env.reached("aof.stale_name");
+            hooks::reached("aof.stale_name");
             let path = self.path(&segment_name(*number));
             self.env.disk().remove(&path).map_err(|error| Error::io("remove", &path, error))?;
         }

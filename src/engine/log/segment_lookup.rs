@@ -10,7 +10,6 @@ use super::index::{IndexEntry, SegmentIndex, SparseIndex};
 use super::read::ReadAt;
 use super::scan::FrameReader;
 use crate::base::{Error, Result};
-use crate::env::Env;
 
 /// A segment's sparse index and its highest timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +28,7 @@ impl SegmentLookup {
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) at the first bad frame.
-    pub(super) fn scan<E: Env, R: ReadAt>(frames: &mut FrameReader<E, R>) -> Result<SegmentLookup> {
+    pub(super) fn scan<R: ReadAt>(frames: &mut FrameReader<R>) -> Result<SegmentLookup> {
         let mut lookup = SegmentLookup::default();
         let mut next_id = 0;
         loop {
@@ -70,7 +69,7 @@ impl SegmentLookup {
     }
 }
 
-impl<E: Env, R: ReadAt> FrameReader<E, R> {
+impl<R: ReadAt> FrameReader<R> {
     /// Returns a corruption error for the frame at `lsn`.
     pub(crate) fn damage(&self, lsn: u64, what: impl std::fmt::Display) -> Error {
         let file = self.source().name().to_path_buf();

@@ -16,30 +16,29 @@ use super::read::{ReadAt, SegmentReader};
 use super::types::{Frame, Lsn};
 use super::view::ReadOnlyChain;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// The frames from a given position onward, pinned so that they stay readable.
-pub struct LogTail<E: Env> {
-    log: Log<E>,
+pub struct LogTail {
+    log: Log,
     from: Lsn,
     end: Lsn,
     /// Oldest first.
-    segments: Vec<Arc<SegmentReader<E>>>,
+    segments: Vec<Arc<SegmentReader>>,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Returns the frames starting at `from` that have been written to the OS; see [`write_out`](Log::write_out).
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if any of them were dropped, or an error from finishing a roll or
     /// reading a segment header.
-    pub fn tail(&self, from: Lsn) -> Result<LogTail<E>> {
+    pub fn tail(&self, from: Lsn) -> Result<LogTail> {
         // Frames written during a roll must be visible as well.
         self.finish_roll()?;
         let end = self.written();
-        let mut segments: Vec<Arc<SegmentReader<E>>> = Vec::new();
+        let mut segments: Vec<Arc<SegmentReader>> = Vec::new();
         let mut next = self.locate(SegmentQuery::Lsn(from));
         while let Some(segment) = next.filter(|segment| segments.is_empty() || segment.base_lsn < end) {
             if segments.is_empty() && segment.base_lsn > from {
@@ -53,7 +52,7 @@ impl<E: Env> Log<E> {
     }
 }
 
-impl<E: Env> LogTail<E> {
+impl LogTail {
     /// Passes each user frame to `replay`, oldest first.
     ///
     /// # Errors
@@ -99,7 +98,7 @@ impl FrameHeader {
     }
 }
 
-impl<E: Env> ReadOnlyChain<E> {
+impl ReadOnlyChain {
     /// Passes each user frame that ends after `from` to `replay`, oldest first, and returns the end of the last valid
     /// frame.
     ///

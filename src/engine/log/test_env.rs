@@ -1,11 +1,8 @@
-//! [`TestEnv`], the environment for tests and fuzz targets that need more than [`StdEnv`] but no scheduler.
-//!
-//! The engine is monomorphized for each environment, so a test that needs a new fault or counter should add it here
-//! instead of implementing [`Env`].
+//! [`TestEnv`]: a disk and a clock for tests and fuzz targets that need faults or counters, but no scheduler.
 //!
 //! | constructor | files | monotonic clock | wall clock | random numbers |
 //! |---|---|---|---|---|
-//! | `default`, `below` | in-memory images, no directories | manual | manual | fixed sequence |
+//! | `default` | in-memory images, no directories | manual | manual | fixed sequence |
 //! | `system` | real | real | real until set | fixed sequence |
 //! | `in_memory` | under a new in-memory directory | real | manual | constant |
 //!
@@ -22,18 +19,17 @@ mod page_cache;
 #[cfg(test)]
 pub(crate) use page_cache::ReadCosts;
 
-use crate::base::sorted_map::{SortedMap, SortedSet};
-use crate::env::{Disk, Env, Mono, StdCondvar, StdEnv, StdJoin, Wall, read_file, write_file_atomic};
+use crate::base::sorted_map::SortedMap;
+use aidb_env::{Clock, Disk, Env, Host, Job, JoinHandle, Mono, Wall, read_file, write_file_atomic};
 use disk::{Files, TestDisk};
 use image::{Image, Node};
 #[cfg(test)]
 use page_cache::PageCache;
 use parking_lot::Mutex;
 use std::io;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -44,10 +40,7 @@ struct State {
     room: Option<u64>,
     /// Number of file syncs that succeed before one fails.
     sync_fails_in: Option<u64>,
-    planted: Vec<&'static str>,
-    /// The tested code is in a higher layer, which declares its own planted bugs.
-    allows_undeclared_bugs: bool,
-    reached: SortedSet<&'static str>,
+    random_draws: u64,
     wall: u64,
     /// Whether to use the real wall clock.
     uses_system_wall: bool,
@@ -74,8 +67,6 @@ struct State {
     writes: u64,
     /// Opening a file fails for lack of a file descriptor.
     without_descriptors: bool,
-    /// Number of forks that led to this process.
-    forks: u64,
     /// Hard links fail.
     without_links: bool,
     /// Number of mutating operations.
@@ -98,19 +89,19 @@ struct State {
 }
 
 /// An environment whose clocks, faults and counters are controlled by the test. Clones share state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct TestEnv {
-    disk: TestDisk,
-    random: Arc<AtomicU64>,
-    limits: &'static [(&'static str, u64)],
+    env: Env,
+    disk: Arc<TestDisk>,
+}
+
+impl Default for TestEnv {
+    fn default() -> TestEnv {
+        TestEnv::new(Files::Images, State::default())
+    }
 }
 
 impl TestEnv {
-    /// Returns an environment for tests of higher layers.
-    pub fn below() -> TestEnv {
-        TestEnv::new(Files::Images, State::default())
-    }
-
     /// Returns an environment backed by the real file system.
     pub fn system() -> TestEnv {
         TestEnv::new(Files::System, State { uses_system_wall: true, ..State::default() })
@@ -122,43 +113,25 @@ impl TestEnv {
         TestEnv::new(Files::in_memory(), State { wall: 1_700_000_000_000_000, ..State::default() })
     }
 
-    /// Gives the named [limits](Env::limit) other values.
-    #[must_use]
-    #[cfg(test)]
-    pub(crate) fn with_limits(self, limits: &'static [(&'static str, u64)]) -> TestEnv {
-        TestEnv { limits, ..self }
-    }
-
     fn new(files: Files, state: State) -> TestEnv {
-        let state = Arc::new(Mutex::new(State { allows_undeclared_bugs: true, ..state }));
-        TestEnv { disk: TestDisk { state, files }, random: Arc::default(), limits: &[] }
+        let disk = Arc::new(TestDisk { state: Arc::new(Mutex::new(state)), files });
+        TestEnv { env: Env::new(disk.clone(), disk.clone(), disk.clone()), disk }
     }
 
-    fn uses_real_time(&self) -> bool {
-        !matches!(self.disk.files, Files::Images)
+    /// Returns the environment that this value controls.
+    pub fn env(&self) -> Env {
+        self.env.clone()
     }
 
     /// Reads the whole file at `path`.
     pub fn get(&self, path: &Path) -> io::Result<Vec<u8>> {
-        read_file(&self.disk, path)
+        read_file(self.disk(), path)
     }
 
     /// Writes the whole file at `path`, creating its directory if necessary.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
         self.disk.create_dir_all(path.parent().expect("a file")).expect("no fault is set");
-        write_file_atomic(&self.disk, path, &bytes).expect("no fault is set");
-    }
-
-    pub fn plant(&self, bug: &'static str) {
-        self.disk.state.lock().planted.push(bug);
-    }
-
-    pub fn unplant(&self) {
-        self.disk.state.lock().planted.clear();
-    }
-
-    pub fn was_reached(&self, mark: &str) -> bool {
-        self.disk.state.lock().reached.contains(mark)
+        write_file_atomic(self.disk(), path, &bytes).expect("no fault is set");
     }
 
     pub fn set_wall(&self, wall: u64) {
@@ -257,11 +230,6 @@ impl TestEnv {
         self.disk.state.lock().without_descriptors = refuse;
     }
 
-    /// Simulates forking by setting the process's fork count.
-    pub fn fork(&self, forks: u64) {
-        self.disk.state.lock().forks = forks;
-    }
-
     pub fn refuse_links(&self) {
         self.disk.state.lock().without_links = true;
     }
@@ -337,11 +305,10 @@ impl TestEnv {
     /// Returns a copy of all durable content, as a separate environment.
     pub fn fork_durable(&self) -> TestEnv {
         let fork = TestEnv::default();
-        fork.random.store(self.random.load(Ordering::Relaxed) + 1000, Ordering::Relaxed);
         {
             let state = self.disk.state.lock();
             let mut copy = fork.disk.state.lock();
-            copy.allows_undeclared_bugs = state.allows_undeclared_bugs;
+            copy.random_draws = state.random_draws + 1000;
             for (path, node) in &state.durable_names {
                 let durable = node.lock().durable.clone();
                 let image = Image { cache: durable.clone(), durable, dirty: Vec::new() };
@@ -353,62 +320,61 @@ impl TestEnv {
     }
 }
 
-impl Env for TestEnv {
-    type RawMutex = parking_lot::RawMutex;
-    type RawRwLock = parking_lot::RawRwLock;
-    type Condvar = StdCondvar;
-    type Join = StdJoin;
-    type Disk = TestDisk;
+impl Deref for TestEnv {
+    type Target = Env;
 
-    fn disk(&self) -> &TestDisk {
-        &self.disk
+    fn deref(&self) -> &Env {
+        &self.env
     }
+}
+
+impl Clock for TestDisk {
     fn now(&self) -> Mono {
-        let state = self.disk.state.lock();
+        let state = self.state.lock();
         assert!(
             state.panicking_thread.is_none() || state.panicking_thread != std::thread::current().name(),
             "the thread is doomed"
         );
-        Mono(state.mono + if self.uses_real_time() { StdEnv.now().0 } else { 0 })
+        Mono(state.mono + if self.uses_real_time() { Env::os().now().0 } else { 0 })
     }
+
     fn uptime(&self) -> Mono {
-        let state = self.disk.state.lock();
+        let state = self.state.lock();
         Mono(state.mono + state.suspended)
     }
+
     fn wall(&self) -> Wall {
-        let state = self.disk.state.lock();
-        if state.uses_system_wall { StdEnv.wall() } else { Wall(state.wall) }
+        let state = self.state.lock();
+        if state.uses_system_wall { Env::os().wall() } else { Wall(state.wall) }
     }
+
     fn sleep(&self, duration: Duration) {
         if self.uses_real_time() {
-            StdEnv.sleep(duration);
+            Env::os().sleep(duration);
         }
     }
+}
+
+impl Host for TestDisk {
     fn rand_u64(&self) -> u64 {
-        match self.disk.files {
+        if matches!(self.files, Files::Memory(_)) {
             // The golden files depend on this value.
-            Files::Memory(..) => 4,
-            _ => crate::base::hash::hash64(b"random", self.random.fetch_add(1, Ordering::Relaxed)),
+            return 4;
         }
+        let mut state = self.state.lock();
+        state.random_draws += 1;
+        crate::base::hash::hash64(b"random", state.random_draws - 1)
     }
-    fn forks(&self) -> u64 {
-        self.disk.state.lock().forks
+
+    fn spawn(&self, name: &'static str, body: Job) -> io::Result<JoinHandle> {
+        Env::os().spawn(name, body)
     }
-    fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<StdJoin> {
-        StdEnv.spawn(name, body)
+
+    fn spawn_blocking(&self, job: Job) -> io::Result<()> {
+        Env::os().spawn_blocking(job)
     }
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.limits.iter().find(|(limited, _)| *limited == name).map_or(usual, |(_, value)| *value)
-    }
-    fn reached(&self, mark: &'static str) {
-        self.disk.state.lock().reached.insert(mark);
-    }
-    fn planted(&self, name: &'static str) -> bool {
-        use crate::log::{DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, PLANTED_BUGS, STORE_PLANTED_BUGS};
-        let declared =
-            || [PLANTED_BUGS, DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, STORE_PLANTED_BUGS].into_iter().flatten();
-        let state = self.disk.state.lock();
-        assert!(state.allows_undeclared_bugs || declared().any(|(bug, _)| *bug == name), "{name} is not declared");
-        state.planted.contains(&name)
+
+    fn code_id(&self, _: &[usize]) -> Option<u64> {
+        None
     }
 }

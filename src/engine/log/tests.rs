@@ -7,11 +7,13 @@ use super::test_env::TestEnv;
 use super::*;
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
+use aidb_env::testing::{plant, record_marks, was_reached};
+use aidb_env::{Env, OpenMode};
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 
 mod full;
+mod grouping;
 mod lost_end;
 mod panics;
 mod rolls;
@@ -28,26 +30,26 @@ fn path(number: u64) -> PathBuf {
 }
 
 /// Opens the log and returns the payloads.
-fn open(env: &TestEnv) -> Result<(Log<TestEnv>, Vec<Vec<u8>>, RecoveryReport)> {
+fn open(env: &TestEnv) -> Result<(Log, Vec<Vec<u8>>, RecoveryReport)> {
     open_with(env, options())
 }
 
-fn open_with(env: &TestEnv, options: LogOptions) -> Result<(Log<TestEnv>, Vec<Vec<u8>>, RecoveryReport)> {
+fn open_with(env: &TestEnv, options: LogOptions) -> Result<(Log, Vec<Vec<u8>>, RecoveryReport)> {
     let mut payloads = Vec::new();
-    let (log, report) = Log::open(env.clone(), Path::new(DIR), options, &mut |frame| {
+    let (log, report) = Log::open(env.env(), Path::new(DIR), options, &mut |frame| {
         payloads.push(frame.payload.to_vec());
         Ok(())
     })?;
     Ok((log, payloads, report))
 }
 
-fn append(log: &Log<TestEnv>, payload: &[u8]) -> Result<Lsn> {
+fn append(log: &Log, payload: &[u8]) -> Result<Lsn> {
     let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[payload] };
     log.append(&append).map(|appended| appended.end)
 }
 
 /// Appends each payload and syncs after each one.
-fn append_synced(log: &Log<TestEnv>, payloads: &[Vec<u8>]) {
+fn append_synced(log: &Log, payloads: &[Vec<u8>]) {
     for payload in payloads {
         let end = append(log, payload).unwrap();
         log.sync_to(end).unwrap();
@@ -153,6 +155,7 @@ fn roll_ahead_only_rolls_a_nearly_full_segment() {
 
 #[test]
 fn oversized_frames_get_a_dedicated_segment() {
+    record_marks();
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let sizes = [10, 5000, 10, 300 << 10, 8, 8192, 1, (256 << 10) + 3];
@@ -161,7 +164,7 @@ fn oversized_frames_get_a_dedicated_segment() {
         append(&log, payload).unwrap();
     }
     log.sync_to(log.end()).unwrap();
-    assert!(env.was_reached("aof.direct"));
+    assert!(was_reached("aof.direct"));
     env.lose_power();
     assert_eq!(recover(&env), all);
     assert_eq!(recover(&env), all);
@@ -221,14 +224,15 @@ fn arguments_out_of_range_are_refused() {
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv) -> bool) {
     assert!(holds(&TestEnv::default()), "the invariant fails without a planted bug");
     let env = TestEnv::default();
-    env.plant(bug);
+    plant(bug);
     assert!(!holds(&env), "{bug} was not detected");
+    plant("");
 }
 
 /// Returns true if a recovery after a power loss yields `expected`.
 fn survives(env: &TestEnv, expected: &[Vec<u8>]) -> bool {
     env.lose_power();
-    env.unplant();
+    plant("");
     open(env).is_ok_and(|(_, found, _)| found == expected)
 }
 
@@ -317,13 +321,14 @@ fn r3_recovered_frames_are_durable() {
 
 #[test]
 fn r3_a_recovered_tail_is_covered_by_a_mark() {
+    record_marks();
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(1, 100));
     append(&log, &[2; 100]).unwrap();
     log.write_out().unwrap();
     open(&env).unwrap();
-    assert!(env.was_reached("aof.tail_copied"));
+    assert!(was_reached("aof.tail_copied"));
     let last = env.files().into_iter().rfind(|file| file.extension() == Some("log".as_ref())).unwrap();
     env.damage(&last, |bytes| bytes[HEADER_BYTES + 45] ^= 1);
     assert_eq!(corruption_location(open(&env).map(|_| ()).unwrap_err()).0, last);
@@ -368,7 +373,7 @@ fn r6_a_missing_segment_is_reported() {
 fn r6_contiguous_ids_are_enforced() {
     let env = TestEnv::default();
     let counted = LogOptions { ids_contiguous: true, ..options() };
-    let append = |log: &Log<TestEnv>, first_id| {
+    let append = |log: &Log, first_id| {
         log.append(&Append { kind: FrameKind::Data, count: 3, first_id: Some(first_id), tag: 0, parts: &[&[7; 900]] })
     };
     let (log, ..) = open_with(&env, counted.clone()).unwrap();
@@ -442,6 +447,7 @@ fn a_sync_comes_before_its_acknowledgement() {
 
 #[test]
 fn r9_a_full_disk_opens_keeps_everything_and_continues_once_there_is_room() {
+    record_marks();
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(3, 1000));
@@ -460,7 +466,7 @@ fn r9_a_full_disk_opens_keeps_everything_and_continues_once_there_is_room() {
         env.lose_power();
     }
 
-    assert!(env.was_reached("aof.full_disk_open"));
+    assert!(was_reached("aof.full_disk_open"));
     env.set_room(None);
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &[vec![written as u8 + 1; 1000]]);
@@ -540,7 +546,7 @@ fn survives_disk_full(env: &TestEnv, options: &LogOptions, room: u64, len: usize
     }
 
     env.lose_power();
-    env.unplant();
+    plant("");
     env.set_room(None);
     open_with(env, options.clone()).is_ok_and(|(_, found, _)| found == kept)
 }
@@ -559,7 +565,7 @@ fn handle_stays_usable_after_disk_full() {
 #[test]
 fn pending_frames_survive_a_refused_append() {
     let env = TestEnv::default();
-    env.plant("aof_refusal_drops_batch");
+    plant("aof_refusal_drops_batch");
     let run = || survives_disk_full(&env, &LogOptions { segment_bytes: 65536, ..options() }, 0, 1000);
     assert!(!std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(false));
 }
@@ -583,6 +589,7 @@ fn the_written_end_is_never_inside_a_large_frame_that_waits_for_space() {
 
 #[test]
 fn a_log_that_is_full_closes_and_opens_clean() {
+    record_marks();
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     env.set_room(Some(0));
@@ -591,7 +598,7 @@ fn a_log_that_is_full_closes_and_opens_clean() {
         kept += 1;
     }
 
-    assert!(env.was_reached("aof.refused"));
+    assert!(was_reached("aof.refused"));
     log.close().unwrap();
     assert_eq!(log.stats().marks, 1, "space for a MARK is reserved");
     env.lose_power();
@@ -660,6 +667,7 @@ fn r10_unknown_files_are_reported_and_left_alone() {
 
 #[test]
 fn r10_resurrected_segment_is_removed() {
+    record_marks();
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let all = payloads(10, 1000);
@@ -673,7 +681,7 @@ fn r10_resurrected_segment_is_removed() {
     let kept = recover(&env);
     env.disk().open(&path(1), OpenMode::CreateNew).unwrap().write_at(&first, 0).unwrap();
     assert_eq!(recover(&env), kept);
-    assert!(env.was_reached("aof.stale_name") && !env.files().contains(&path(1)));
+    assert!(was_reached("aof.stale_name") && !env.files().contains(&path(1)));
 }
 
 #[test]
@@ -744,7 +752,7 @@ fn time_never_goes_back_along_the_log() {
     for wall in [50, 90, 20, 70, 95] {
         env.set_wall(wall);
         let mut times = Vec::new();
-        let (log, _) = Log::open(env.clone(), Path::new(DIR), options(), &mut |frame| {
+        let (log, _) = Log::open(env.env(), Path::new(DIR), options(), &mut |frame| {
             times.push(frame.ts);
             Ok(())
         })
@@ -823,9 +831,7 @@ pub(super) fn crash_everywhere(options: &LogOptions, bug: Option<&'static str>) 
         // Try every crash point for a planted bug, because only one may expose it.
         for at in crate::base::test_scale::sampled(0..clean.operations(), if bug.is_some() { u64::MAX } else { 25 }) {
             let env = TestEnv::default();
-            if let Some(bug) = bug {
-                env.plant(bug);
-            }
+            plant(bug.unwrap_or_default());
 
             env.die_at(Some(at));
             let (acknowledged, issued, dropped) = workload(&env, options, 0);
@@ -918,77 +924,6 @@ proptest! {
         // Reopening whatever the first open left behind must not panic.
         let _ = open(&env);
     }
-}
-
-#[test]
-fn group_commit_keeps_every_acknowledged_record() {
-    const THREADS: u64 = 8;
-    const RECORDS: u64 = 60;
-    let dir = tempfile::tempdir().unwrap();
-    let options = LogOptions { segment_bytes: 16384, buffer_bytes: 1000, ..LogOptions::default() };
-    let (log, _) = Log::open(StdEnv, dir.path(), options.clone(), &mut |_| Ok(())).unwrap();
-    std::thread::scope(|scope| {
-        for thread in 0..THREADS {
-            let log = log.clone();
-            scope.spawn(move || {
-                for number in 0..RECORDS {
-                    let payload = [thread as u8; 50];
-                    let append = Append {
-                        kind: FrameKind::Data,
-                        count: 1,
-                        first_id: Some(number),
-                        tag: thread as u32,
-                        parts: &[&payload, &[number as u8]],
-                    };
-                    let end = log.append(&append).unwrap().end;
-                    if number % 3 != 0 {
-                        log.sync_to(end).unwrap();
-                        assert!(log.durable() >= end);
-                    }
-                }
-            });
-        }
-    });
-
-    assert!(log.stats().syncs - log.stats().rolls <= THREADS * RECORDS);
-    log.sync_to(log.end()).unwrap();
-    drop(log);
-    let mut next = [0; THREADS as usize];
-    Log::open(StdEnv, dir.path(), options, &mut |frame| {
-        assert_eq!(frame.first_id, next[frame.tag as usize]);
-        assert_eq!(frame.payload[50], frame.first_id as u8);
-        next[frame.tag as usize] += 1;
-        Ok(())
-    })
-    .unwrap();
-    assert_eq!(next, [RECORDS; THREADS as usize]);
-}
-
-#[test]
-fn small_appends_and_payload_parts_are_coalesced() {
-    let dir = tempfile::tempdir().unwrap();
-    let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
-    let (log, _) = Log::open(StdEnv, dir.path(), options, &mut |_| Ok(())).unwrap();
-    let append = |parts: &[&[u8]]| {
-        let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts };
-        log.append(&append).unwrap().end
-    };
-    let mut end = Lsn(0);
-    for _ in 0..10_000 {
-        end = append(&[&[7; 60]]);
-    }
-
-    log.sync_to(end).unwrap();
-    // A 60-byte payload makes a 104-byte frame, and frames are written 128 KiB at a time.
-    let staged = log.stats();
-    assert_eq!((staged.appends, staged.writes, staged.syncs), (10_000, 8, 1));
-
-    // A 512 KiB payload bypasses the buffer. It takes one write for the header, eight for full chunks and one for the
-    // remainder.
-    let parts = vec![&[7; 1_000][..]; 524];
-    log.sync_to(append(&parts)).unwrap();
-    let direct = log.stats();
-    assert_eq!((direct.writes - staged.writes, direct.syncs - staged.syncs), (10, 1));
 }
 
 #[test]

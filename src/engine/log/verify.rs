@@ -26,8 +26,8 @@ use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, threads};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -98,21 +98,21 @@ impl VerifyReport {
 ///
 /// # Errors
 /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
-pub fn verify<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
+pub fn verify(env: &Env, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
     verify_dir(env, dir, ids_contiguous).map(|(report, _)| report)
 }
 
 /// Like [`verify`], but also returns the segment numbers.
-fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, SortedSet<u64>)> {
+fn verify_dir(env: &Env, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, SortedSet<u64>)> {
     let mut report = VerifyReport::default();
     let listing = Listing::classify(env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?);
-    let mut chain: Vec<(LocalFile<E>, SegmentHeader)> = Vec::new();
+    let mut chain: Vec<(LocalFile, SegmentHeader)> = Vec::new();
     let mut first_no = 0;
     for (number, _) in listing.segments.iter().rev().take_while(|(number, _)| *number > 0) {
         if *number < first_no {
             break;
         }
-        let mut file = LocalFile::open(env, &dir.join(segment_name(*number)))?;
+        let mut file = LocalFile::open(env, dir.join(segment_name(*number)))?;
         let Some(header) = check_header(&file, &mut report)? else { continue };
         if header.segment_no != *number {
             report.damage(file.name(), 32, format_args!("segment header has number {}", header.segment_no));
@@ -148,7 +148,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
         });
         let is_gap = chain.get(at + 1).is_some_and(|(_, next)| next.segment_no != header.segment_no + 1);
         let end = if is_gap { SegmentEnd::Unknown } else { next.map_or(SegmentEnd::Last, SegmentEnd::At) };
-        let mut check = SegmentVerifier::new(env, file, header, &mut report);
+        let mut check = SegmentVerifier::new(file, header, &mut report);
         check.ids_contiguous = ids_contiguous;
         check.known_end = known_end;
         check.next_id = if ids_contiguous { next_id.or(check.next_id) } else { None };
@@ -167,7 +167,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
 ///
 /// # Errors
 /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
-pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
+pub fn verify_store(env: &Env, dir: &Path) -> Result<VerifyReport> {
     inspect_store(env, dir).map(|(report, _)| report)
 }
 
@@ -175,7 +175,7 @@ pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
 const ATTEMPTS: u32 = 10;
 
 /// Like [`verify_store`], but also returns the local segment numbers.
-pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, SortedSet<u64>)> {
+pub(crate) fn inspect_store(env: &Env, dir: &Path) -> Result<(VerifyReport, SortedSet<u64>)> {
     let verify_once = || -> Result<(VerifyReport, SortedSet<u64>)> {
         let (mut report, local) = verify_dir(env, dir, true)?;
         report.merge(verify_if_exists(env, &dir.join(MANIFEST_DIR), false)?);
@@ -198,7 +198,7 @@ pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
                 return Ok((report, local));
             }
         }
-        env.relax();
+        threads::relax();
     }
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport
 ///
 /// # Errors
 /// Same as [`verify`].
-pub(crate) fn verify_if_exists<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
+pub(crate) fn verify_if_exists(env: &Env, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
     match env.disk().list(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(VerifyReport::default()),
         _ => verify(env, dir, ids_contiguous),
@@ -217,21 +217,15 @@ pub(crate) fn verify_if_exists<E: Env>(env: &E, dir: &Path, ids_contiguous: bool
 ///
 /// # Errors
 /// Any read error.
-pub(crate) fn verify_segment<E: Env>(
-    env: &E,
-    file: &dyn ReadAt,
-    end: u64,
-    is_image: bool,
-    report: &mut VerifyReport,
-) -> Result<()> {
+pub(crate) fn verify_segment(file: &dyn ReadAt, end: u64, is_image: bool, report: &mut VerifyReport) -> Result<()> {
     let Some(header) = check_header(file, report)? else { return Ok(()) };
-    SegmentVerifier { is_image, ..SegmentVerifier::new(env, file, &header, report) }.segment(SegmentEnd::At(end))
+    SegmentVerifier { is_image, ..SegmentVerifier::new(file, &header, report) }.segment(SegmentEnd::At(end))
 }
 
 /// Checks a sealed segment that ends at `end`, without requiring contiguous record IDs.
-pub(super) fn verify_sealed<E: Env>(env: &E, file: &dyn ReadAt, end: u64, report: &mut VerifyReport) -> Result<()> {
+pub(super) fn verify_sealed(file: &dyn ReadAt, end: u64, report: &mut VerifyReport) -> Result<()> {
     let Some(header) = check_header(file, report)? else { return Ok(()) };
-    SegmentVerifier { ids_contiguous: false, next_id: None, ..SegmentVerifier::new(env, file, &header, report) }
+    SegmentVerifier { ids_contiguous: false, next_id: None, ..SegmentVerifier::new(file, &header, report) }
         .segment(SegmentEnd::At(end))
 }
 
@@ -275,8 +269,7 @@ fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<S
 }
 
 /// The state for verifying one segment.
-struct SegmentVerifier<'a, E: Env> {
-    env: &'a E,
+struct SegmentVerifier<'a> {
     file: &'a dyn ReadAt,
     header: &'a SegmentHeader,
     report: &'a mut VerifyReport,
@@ -294,13 +287,8 @@ struct SegmentVerifier<'a, E: Env> {
     ambiguous_fault: Option<(usize, Range<u64>)>,
 }
 
-impl<'a, E: Env> SegmentVerifier<'a, E> {
-    fn new(
-        env: &'a E,
-        file: &'a dyn ReadAt,
-        header: &'a SegmentHeader,
-        report: &'a mut VerifyReport,
-    ) -> SegmentVerifier<'a, E> {
+impl<'a> SegmentVerifier<'a> {
+    fn new(file: &'a dyn ReadAt, header: &'a SegmentHeader, report: &'a mut VerifyReport) -> SegmentVerifier<'a> {
         let faults_before = report.faults.iter().filter(|fault| fault.file != file.name()).count();
         let next_id = Some(header.base_id);
         let index = SegmentIndex::new(header.base_id);
@@ -308,7 +296,6 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         let is_image = false;
         let ambiguous_fault = None;
         SegmentVerifier {
-            env,
             known_end: 0,
             file,
             header,
@@ -459,7 +446,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
     /// Checks the frame at `lsn`. Returns `None` if no bytes there can be parsed as a frame.
     fn frame(&mut self, lsn: u64, limit: u64, end: SegmentEnd) -> Result<Option<StoredHeader>> {
         let bytes = self.read(lsn, FRAME_BYTES)?;
-        let location = frame_location(self.env, self.header, lsn);
+        let location = frame_location(self.header, lsn);
         let (header, repaired) = match StoredHeader::decode(&bytes, self.header, &location) {
             Ok(header) => (header, None),
             Err(fault) => match self.repair(&bytes, lsn, limit)? {
@@ -495,7 +482,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
 
     /// Tries to fix one byte in the header `bytes`, accepting a repair only if the payload checksum then matches.
     fn repair(&self, bytes: &[u8], lsn: u64, limit: u64) -> Result<Option<(usize, StoredHeader)>> {
-        let location = frame_location(self.env, self.header, lsn);
+        let location = frame_location(self.header, lsn);
         for (at, header) in StoredHeader::repairs(bytes, self.header, &location) {
             if lsn + header.frame_bytes() <= limit {
                 let stored = self.read(lsn + header.header_bytes() as u64, header.fields.stored_bytes() as usize)?;
@@ -549,11 +536,11 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
     fn may_be_torn(&self, lsn: u64, header: &StoredHeader) -> Result<bool> {
         let end = lsn + header.frame_bytes();
         let file_bytes = self.file.bytes();
-        planted!(self.env, "aof_torn_byte_is_damage" => return Ok(false));
+        planted!("aof_torn_byte_is_damage" => return Ok(false));
         if self.offset(end) >= file_bytes {
             return Ok(false);
         }
-        Ok(scan_past_bad_frame(self.env, self.file, self.header, file_bytes, end)?.durable <= lsn)
+        Ok(scan_past_bad_frame(self.file, self.header, file_bytes, end)?.durable <= lsn)
     }
 
     fn count(&mut self, lsn: u64, header: &FrameHeader) {
@@ -574,7 +561,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
     /// Classifies the end of the last segment at `lsn` as clean, torn, or corrupt (below a durable LSN recorded by a
     /// later frame).
     fn classify_tail(&mut self, lsn: u64) -> Result<()> {
-        let trailing = scan_past_bad_frame(self.env, self.file, self.header, self.file.bytes(), lsn)?;
+        let trailing = scan_past_bad_frame(self.file, self.header, self.file.bytes(), lsn)?;
         if trailing.durable > lsn {
             let witness = self.offset(trailing.witness);
             let what = format_args!("frame is damaged, and the one at offset {witness} says that it was durable");
@@ -587,7 +574,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
 
     /// Returns the position of the first good frame header after `lsn`.
     fn next_valid_frame(&self, lsn: u64, limit: u64) -> Result<Option<u64>> {
-        next_frame(self.env, self.file, self.header, self.file.bytes().min(self.offset(limit)), lsn)
+        next_frame(self.file, self.header, self.file.bytes().min(self.offset(limit)), lsn)
     }
 }
 
@@ -603,7 +590,7 @@ mod tests {
     fn log(rounds: usize) -> TestEnv {
         let env = TestEnv::default();
         let options = LogOptions { segment_bytes: 8192, ids_contiguous: true, index: true, ..LogOptions::default() };
-        let (log, _) = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
+        let (log, _) = Log::open(env.env(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
         for (number, len) in [5, 1, 300, 2000, 8, 1500, 77, 1000, 64, 9].repeat(rounds).into_iter().enumerate() {
             let payload = vec![number as u8 * 3 + 1; len];
             let append = Append { kind: FrameKind::Data, count: 2, first_id: None, tag: 9, parts: &[&payload] };
@@ -626,7 +613,7 @@ mod tests {
     fn a_write_torn_at_any_byte_is_not_corruption() {
         let env = TestEnv::default();
         let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
-        let (log, _) = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
+        let (log, _) = Log::open(env.env(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[&[7; 21]] };
         let end = log.append(&append).unwrap().end;
         log.sync_to(end).unwrap();
@@ -649,7 +636,7 @@ mod tests {
         let bases = |env: &TestEnv| {
             let listing = Listing::classify(env.disk().list(dir).unwrap());
             let header = |number| {
-                let file: LocalFile<TestEnv> = LocalFile::open(env, &dir.join(segment_name(number))).unwrap();
+                let file: LocalFile = LocalFile::open(env, dir.join(segment_name(number))).unwrap();
                 super::super::read::read_header(&file).unwrap().unwrap()
             };
             listing.segments.iter().map(|(number, _)| header(*number)).collect::<Vec<_>>()
@@ -693,7 +680,7 @@ mod tests {
         assert!(report.faults.iter().any(|fault| fault.file == dir.join(segment_name(2))), "{:?}", report.faults);
         let env = TestEnv::default();
         let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
-        let (log, _) = Log::open(env.clone(), dir, options, &mut |_| Ok(())).unwrap();
+        let (log, _) = Log::open(env.env(), dir, options, &mut |_| Ok(())).unwrap();
         for payload in [[1; 100], [2; 100]] {
             let append = Append { kind: FrameKind::Data, count: 1, first_id: None, tag: 0, parts: &[&payload] };
             log.append(&append).unwrap();

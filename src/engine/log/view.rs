@@ -25,7 +25,7 @@ use super::read::{LocalFile, ReadAt, SegmentReader, read_header};
 use super::scan::scan_past_bad_frame;
 use super::types::Lsn;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
+use aidb_env::{Env, Mutex, OpenMode, SyncKind, threads};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,24 +39,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const BLANK_SCAN_BYTES: u64 = 64 << 10;
 
 /// The segments in a directory that this process does not write.
-pub struct ReadOnlyChain<E: Env> {
-    env: E,
+pub struct ReadOnlyChain {
+    env: Env,
     dir: PathBuf,
     keys: Option<KeyRing>,
-    seen: Mutex<E, ChainSnapshot<E>>,
+    seen: Mutex<ChainSnapshot>,
 }
 
 /// The result of the last listing.
-struct ChainSnapshot<E: Env> {
+struct ChainSnapshot {
     /// Oldest first.
     headers: Vec<SegmentHeader>,
-    tail: Option<Tail<E>>,
+    tail: Option<Tail>,
     end_marker: EndMarker,
 }
 
 /// How far the last segment has been read.
-struct Tail<E: Env> {
-    reader: Arc<SegmentReader<E>>,
+struct Tail {
+    reader: Arc<SegmentReader>,
     /// End of the last valid frame.
     end: u64,
     /// The highest durable LSN recorded by any frame so far.
@@ -65,13 +65,13 @@ struct Tail<E: Env> {
     fault: Fault,
 }
 
-impl<E: Env> std::fmt::Debug for ReadOnlyChain<E> {
+impl std::fmt::Debug for ReadOnlyChain {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ViewChain({})", self.dir.display())
     }
 }
 
-impl<E: Env> ChainSnapshot<E> {
+impl ChainSnapshot {
     fn meta(&self, index: usize) -> SegmentMeta {
         let header = &self.headers[index];
         SegmentMeta {
@@ -85,7 +85,7 @@ impl<E: Env> ChainSnapshot<E> {
     }
 
     /// Reads any frames added to the last segment since the previous call.
-    fn advance_tail(&mut self, chain: &ReadOnlyChain<E>) -> Result<()> {
+    fn advance_tail(&mut self, chain: &ReadOnlyChain) -> Result<()> {
         let Some(last) = self.headers.last() else { return Ok(()) };
         if self.tail.as_ref().is_none_or(|tail| tail.reader.header() != last) {
             let reader =
@@ -126,14 +126,13 @@ impl<E: Env> ChainSnapshot<E> {
     }
 }
 
-impl<E: Env> ReadOnlyChain<E> {
+impl ReadOnlyChain {
     /// Opens a view of the log in `dir`, with `keys` if it is encrypted.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header or a missing segment, or an I/O error.
-    pub fn open(env: E, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain<E>> {
-        let seen =
-            Mutex::<E, _>::new(ChainSnapshot { headers: Vec::new(), tail: None, end_marker: EndMarker::default() });
+    pub fn open(env: Env, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain> {
+        let seen = Mutex::new(ChainSnapshot { headers: Vec::new(), tail: None, end_marker: EndMarker::default() });
         let chain = ReadOnlyChain { dir: env.disk().absolute(dir), env, keys, seen };
         chain.refresh()?;
         Ok(chain)
@@ -234,7 +233,7 @@ impl<E: Env> ReadOnlyChain<E> {
         }
 
         let limit = if fault == Fault::Blank { reader.bytes().min(offset + BLANK_SCAN_BYTES) } else { reader.bytes() };
-        let trailing = scan_past_bad_frame(&self.env, Arc::clone(&reader), reader.header(), limit, end)?;
+        let trailing = scan_past_bad_frame(Arc::clone(&reader), reader.header(), limit, end)?;
         if trailing.durable <= end {
             return Ok(None);
         }
@@ -267,7 +266,7 @@ impl<E: Env> ReadOnlyChain<E> {
             match refreshed {
                 Err(error) if attempt < ATTEMPTS && (*error.kind() == ErrorKind::NotFound || error.is_corruption()) => {
                     // The directory changed during the listing.
-                    self.env.relax();
+                    threads::relax();
                 }
                 refreshed => return refreshed,
             }
@@ -332,12 +331,12 @@ impl<E: Env> ReadOnlyChain<E> {
         Ok(header)
     }
 
-    fn file(&self, path: &Path) -> Result<LocalFile<E>> {
-        LocalFile::open(&self.env, path)
+    fn file(&self, path: &Path) -> Result<LocalFile> {
+        LocalFile::open(&self.env, path.to_owned())
     }
 }
 
-impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
+impl SegmentChain for ReadOnlyChain {
     fn first(&self) -> Result<LogStart> {
         let first = self.locate(SegmentQuery::First)?;
         Ok(first.map_or(LogStart::default(), |meta| LogStart { lsn: meta.base_lsn, id: meta.base_id }))
@@ -354,7 +353,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
         Ok(at.index_in(seen.headers.len(), meta).map(meta))
     }
 
-    fn open(&self, meta: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, meta: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         let end = meta.end_lsn;
         let reader = SegmentReader::open_external(&self.env, &self.dir, meta.number, end, self.keys.as_ref());
         let not_found_error =
@@ -371,7 +370,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
         }
     }
 
-    fn is_current(&self, reader: &SegmentReader<E>) -> Result<bool> {
+    fn is_current(&self, reader: &SegmentReader) -> Result<bool> {
         let path = self.dir.join(segment_name(reader.header().segment_no));
         match self.file(&path).and_then(|file| read_header(&file)) {
             Ok(Ok(header)) => Ok(header == *reader.header()),

@@ -20,8 +20,8 @@ use super::metrics::{FlushCause, FlushSample};
 use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of bytes between two starts of writeback.
@@ -53,11 +53,11 @@ impl<'a> Payload<'a> {
     }
 }
 
-impl<E: Env> LogInner<E> {
+impl LogInner {
     /// Returns true if this process is a fork of the one that opened the log.
     #[inline]
     pub(super) fn is_forked(&self) -> bool {
-        self.env.forks() != self.forks
+        aidb_env::forks() != self.forks
     }
 
     /// Fails if [`is_forked`](Self::is_forked), because the parent continues to write to the same files.
@@ -81,7 +81,7 @@ impl<E: Env> LogInner<E> {
 
     /// Poisons the log because of `error` and returns it.
     pub(super) fn fail(&self, error: Error) -> Error {
-        self.env.reached("aof.poison");
+        hooks::reached("aof.poison");
         self.poison.lock().get_or_insert(error.clone());
         self.is_poisoned.store(true, Ordering::Release);
         self.watch.notify();
@@ -94,7 +94,7 @@ impl<E: Env> LogInner<E> {
             return Ok(stage.end());
         }
         let Some(end) = stage.push_mark(&self.env, durable)? else { return Ok(stage.end()) };
-        self.env.reached("aof.mark");
+        hooks::reached("aof.mark");
         count(&self.stats.marks, 1);
         self.end.store(end, Ordering::Release);
         Ok(end)
@@ -106,7 +106,7 @@ impl<E: Env> LogInner<E> {
             let mut stage = self.stage.lock();
             if let Some(appended) = stage.push(&self.env, append, crc, self.durable.load(Ordering::Acquire))? {
                 self.end.store(stage.end(), Ordering::Release);
-                let full = knobs::BUFFER_BYTES.record(&self.env, stage.len() >= self.options.buffer_bytes);
+                let full = knobs::BUFFER_BYTES.record(stage.len() >= self.options.buffer_bytes);
                 drop(stage);
                 if full && let Err(error) = self.relieve(appended.end.0) {
                     // If the disk is full, this append still succeeds because its frame is already staged. The next one
@@ -142,13 +142,13 @@ impl<E: Env> LogInner<E> {
             let mut stage = self.stage.lock();
             let pushed = stage.push_direct(&self.env, append, crc, self.durable.load(Ordering::Acquire))?;
             if let Some(appended) = pushed {
-                stage.take(&self.env, &mut io.batch);
+                stage.take(&mut io.batch);
                 self.end.store(appended.end.0, Ordering::Release);
                 break (io, appended);
             }
         };
 
-        self.env.reached("aof.direct");
+        hooks::reached("aof.direct");
         let payload = Payload::new(append, &appended, len);
         self.write_direct(&mut io, &payload)
             .or_else(|error| self.buffer_unwritten_payload(&mut io, &payload, error))?;
@@ -162,12 +162,12 @@ impl<E: Env> LogInner<E> {
     #[inline]
     pub(super) fn is_joinable(&self, len: usize) -> bool {
         let joined_bytes = self.options.joined_bytes;
-        knobs::JOINED_BYTES.record(&self.env, joined_bytes > 0 && len >= joined_bytes);
+        knobs::JOINED_BYTES.record(joined_bytes > 0 && len >= joined_bytes);
         len < joined_bytes
     }
 
     /// Writes the batch, which ends with a frame's header, and then the `payload`.
-    pub(super) fn write_direct(&self, io: &mut ActiveSegment<E>, payload: &Payload<'_>) -> Result<()> {
+    pub(super) fn write_direct(&self, io: &mut ActiveSegment, payload: &Payload<'_>) -> Result<()> {
         if let Some(crc) = &mut io.crc {
             crc.update(&io.batch.bytes);
             for part in payload.parts() {
@@ -179,13 +179,13 @@ impl<E: Env> LogInner<E> {
         assert_eq!(io.written, payload.lsn, "a payload follows its header");
         let mut gathered = Vec::new();
         for part in payload.parts() {
-            if !knobs::GATHER_BYTES.is_exceeded(&self.env, gathered.len() + part.len()) {
+            if !knobs::GATHER_BYTES.is_exceeded(gathered.len() + part.len()) {
                 gathered.extend_from_slice(part);
                 continue;
             }
             self.write_part(io, &gathered)?;
             gathered.clear();
-            if knobs::GATHER_BYTES.is_reached(&self.env, part.len()) {
+            if knobs::GATHER_BYTES.is_reached(part.len()) {
                 self.write_part(io, part)?;
             } else {
                 gathered.extend_from_slice(part);
@@ -197,10 +197,10 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    fn write_part(&self, io: &mut ActiveSegment<E>, part: &[u8]) -> Result<()> {
+    fn write_part(&self, io: &mut ActiveSegment, part: &[u8]) -> Result<()> {
         if !part.is_empty() {
             count(&self.stats.writes, 1);
-            let written = io.active.write(&self.env, part, io.written, io.file_bytes);
+            let written = io.active.write(part, io.written, io.file_bytes);
             written.map_err(|error| self.fail_unless_full(error))?;
             io.written += part.len() as u64;
         }
@@ -256,18 +256,18 @@ impl<E: Env> LogInner<E> {
         if *error.kind() != ErrorKind::NoSpace || self.check().is_err() {
             return error;
         }
-        self.env.reached("aof.refused");
-        planted!(self.env, "aof_refusal_drops_batch" => {
+        hooks::reached("aof.refused");
+        planted!("aof_refusal_drops_batch" => {
             let mut io = self.io.lock();
             io.batch.bytes.clear();
-            self.stage.lock().take(&self.env, &mut io.batch);
+            self.stage.lock().take(&mut io.batch);
             io.batch.bytes.clear();
         });
         error
     }
 
     /// Grows the file that will receive the staged frames so that it reaches `lsn`.
-    pub(super) fn grow(&self, io: &mut ActiveSegment<E>, lsn: u64, limit: u64) -> Result<()> {
+    pub(super) fn grow(&self, io: &mut ActiveSegment, lsn: u64, limit: u64) -> Result<()> {
         let (segment, file_bytes) = match &mut io.next {
             Some(next) => (&next.segment, &mut next.file_bytes),
             None => (&io.active, &mut io.file_bytes),
@@ -347,7 +347,7 @@ impl<E: Env> LogInner<E> {
         // Load `durable` first so that the subtraction cannot underflow.
         let durable = self.durable.load(Ordering::Acquire);
         let unsynced = self.end.load(Ordering::Acquire) - durable;
-        knobs::STREAM_BYTES.is_reached(&self.env, unsynced.max(self.sync_bytes.load(Ordering::Relaxed)))
+        knobs::STREAM_BYTES.is_reached(unsynced.max(self.sync_bytes.load(Ordering::Relaxed)))
     }
 
     /// Requests a spare once a quarter of the segment that begins at `base_lsn` is filled.
@@ -356,9 +356,9 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Publishes the end of the last fully written frame and wakes readers.
-    pub(super) fn advance_written(&self, io: &ActiveSegment<E>) {
+    pub(super) fn advance_written(&self, io: &ActiveSegment) {
         let written = io.whole_frames_end();
-        planted!(self.env, "aof_written_inside_frame" => let written = io.written);
+        planted!("aof_written_inside_frame" => let written = io.written);
         if self.written.fetch_max(written, Ordering::AcqRel) < written {
             self.watch.notify();
         }
@@ -394,28 +394,28 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Starts background writeback so that the next sync has less to do.
-    fn begin_writeback(&self, io: &mut ActiveSegment<E>) {
+    fn begin_writeback(&self, io: &mut ActiveSegment) {
         let segment = io.next.as_ref().map_or(&io.active, |next| &next.segment);
         let durable = self.durable.load(Ordering::Acquire);
         let from = io.writeback_end.max(durable).max(segment.header.base_lsn);
-        let step_min = knobs::WRITEBACK_BYTES_MIN.get(&self.env);
+        let step_min = knobs::WRITEBACK_BYTES_MIN.get();
         let step = (io.written.saturating_sub(durable) / 2).clamp(step_min, WRITEBACK_BYTES_MAX);
-        if knobs::WRITEBACK_BYTES_MIN.record(&self.env, io.written >= from + step) {
+        if knobs::WRITEBACK_BYTES_MIN.record(io.written >= from + step) {
             segment.file.begin_writeback(segment.offset(from), segment.offset(io.written));
             io.writeback_end = io.written;
         }
     }
 
-    pub(super) fn drain(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<()> {
+    pub(super) fn drain(&self, io: &mut ActiveSegment, target: u64) -> Result<()> {
         // After a failed roll, frames may be in a file that never became a segment.
         let healthy = self.check();
-        planted!(self.env, "aof_drain_after_failed_roll" => let healthy = Ok(()));
+        planted!("aof_drain_after_failed_roll" => let healthy = Ok(()));
         healthy?;
         assert!(io.next.is_none(), "a roll has ended before its frames count as written");
         while io.written < target {
             self.check()?;
             self.write_batch(io)?;
-            self.stage.lock().take(&self.env, &mut io.batch);
+            self.stage.lock().take(&mut io.batch);
             if let Some(crc) = &mut io.crc {
                 crc.update(&io.batch.bytes);
             }
@@ -429,7 +429,7 @@ impl<E: Env> LogInner<E> {
 
     /// Writes the drained batch, if any, to the active segment or ahead to the next one. Frames that do not fit on disk
     /// stay in the batch.
-    pub(super) fn write_batch(&self, io: &mut ActiveSegment<E>) -> Result<()> {
+    pub(super) fn write_batch(&self, io: &mut ActiveSegment) -> Result<()> {
         if io.batch.bytes.is_empty() {
             return Ok(());
         }
@@ -444,7 +444,7 @@ impl<E: Env> LogInner<E> {
             _ => (&*active, *file_bytes),
         };
         count(&self.stats.writes, 1);
-        let done = segment.write_next(&self.env, &mut batch.bytes, *written, file_bytes);
+        let done = segment.write_next(&mut batch.bytes, *written, file_bytes);
         done.map_err(|error| self.fail_unless_full(error))?;
         *written += batch.bytes.len() as u64;
         *records += std::mem::take(&mut batch.records);
@@ -454,7 +454,7 @@ impl<E: Env> LogInner<E> {
 
     /// Leads a group: writes and syncs everything appended so far.
     pub(super) fn lead(&self, cause: FlushCause) -> Result<()> {
-        planted!(self.env, "aof_sync_beside_roll" => if self.io.lock().next.is_none() {
+        planted!("aof_sync_beside_roll" => if self.io.lock().next.is_none() {
             // The roll looks complete because the next segment is active, but its rename may not be durable.
             return self.lead_after_roll((), Ok(()), cause);
         });
@@ -474,7 +474,7 @@ impl<E: Env> LogInner<E> {
         let target = SyncTarget { lsn: io.written, records: io.records };
         drop((io, rolling));
         if served > 1 {
-            self.env.reached("aof.group");
+            hooks::reached("aof.group");
         }
 
         let start = self.env.now();
@@ -484,29 +484,29 @@ impl<E: Env> LogInner<E> {
     }
 
     /// Syncs `file`, the segment that contains `target`, and advances the durable position to `target`.
-    pub(super) fn sync(&self, file: &SegmentFile<E>, target: SyncTarget, cause: FlushCause) -> Result<()> {
+    pub(super) fn sync(&self, file: &SegmentFile, target: SyncTarget, cause: FlushCause) -> Result<()> {
         let mut reached = self.syncing.lock();
         self.check()?;
         if reached.lsn >= target.lsn {
             // A roll has already synced this group.
-            self.env.reached("aof.sync_overtaken");
+            hooks::reached("aof.sync_overtaken");
             return Ok(());
         }
 
         let sync = || {
-            planted!(self.env, "aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
-            planted!(self.env, "aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
+            planted!("aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
+            planted!("aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
             count(&self.stats.syncs, 1);
             let end = file.offset(target.lsn);
-            planted!(self.env, "aof_sync_range_short" => let end = end - 1);
+            planted!("aof_sync_range_short" => let end = end - 1);
             file.file.sync_before(end)?;
-            planted!(self.env, "aof_ack_into_deleted_file" => return Ok(()));
+            planted!("aof_ack_into_deleted_file" => return Ok(()));
             self.env.disk().check_file(&file.file, &file.path, end)
         };
 
         let start = self.env.now();
         let synced = sync();
-        planted!(self.env, "aof_ignore_sync_error" => let synced = Ok(()));
+        planted!("aof_ignore_sync_error" => let synced = Ok(()));
         self.records_before_sync.store(self.flushes.records(), Ordering::Release);
         self.last_sync_lsn.store(target.lsn, Ordering::Release);
         self.flushes.record(&FlushSample {
@@ -524,7 +524,7 @@ impl<E: Env> LogInner<E> {
         self.sync_bytes.store((3 * self.sync_bytes.load(Ordering::Relaxed) + bytes) / 4, Ordering::Relaxed);
         *reached = target;
         let durable = target.lsn;
-        planted!(self.env, "aof_ack_later_appends" => let durable = self.end.load(Ordering::Acquire));
+        planted!("aof_ack_later_appends" => let durable = self.end.load(Ordering::Acquire));
         let before = self.durable.fetch_max(durable, Ordering::AcqRel);
         assert!(
             before <= durable && durable <= self.end.load(Ordering::Acquire),

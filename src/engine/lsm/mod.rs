@@ -1,4 +1,4 @@
-//! Layer 3: the LSM key-value engine, [`Engine`].
+//! Layer 3: the LSM key-value engine, [`DB`].
 //!
 //! The source is organized into five layers. A directory may only use those in its own row and above, which
 //! `tests/tidy.rs` enforces.
@@ -9,7 +9,7 @@
 //! | `data` | tables, blob files, manifest, memtables, batches, range deletes, TTLs |
 //! | `versions` | point-in-time views of a keyspace, and iterators |
 //! | `core` | shared state, commit, flush, compaction, recovery, scrub |
-//! | `handles` | [`Engine`], keyspaces, snapshots, transactions, operations on the directory |
+//! | `handles` | [`DB`], keyspaces, snapshots, transactions, operations on the directory |
 //!
 //! **Invariants:** seven rules protect the data.
 //!
@@ -56,7 +56,7 @@ pub use self::files::cold::ColdStorage;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
 pub use self::handles::corrupt_values::CorruptValue;
-pub use self::handles::db::{CommitInfo, DB, Engine};
+pub use self::handles::db::{CommitInfo, DB};
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
 pub(crate) use self::handles::map_support::{FormatFence, Lifetime, Moment};

@@ -20,9 +20,9 @@ use super::memory::{Partition, SHARDS, shard_of, warm};
 use super::records::{Hand, RecordTable};
 use crate::base::Result;
 use crate::base::key::ValueKind;
-use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::{Value, WriteBatch};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, RwLock};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Longer records are not cached here, because readers can share their blocks without copying.
@@ -37,32 +37,23 @@ const UNREFERENCED: u32 = 0;
 const REFERENCED: u32 = 1;
 
 /// A write-through cache of recently read records, with CLOCK eviction.
-pub(super) struct RecordCache<E: Env> {
-    env: E,
-    pub(super) garbage: GarbageQueue<E>,
-    shards: Vec<RwLock<E, RecordTable>>,
+pub(super) struct RecordCache {
+    pub(super) garbage: GarbageQueue,
+    shards: Vec<RwLock<RecordTable>>,
     used_bytes: AtomicUsize,
     bytes_max: AtomicUsize,
     misses: AtomicUsize,
     /// The clock hand's shard and its position within that shard.
-    hand: Mutex<E, (usize, Hand)>,
+    hand: Mutex<(usize, Hand)>,
 }
 
-impl<E: Env> RecordCache<E> {
+impl RecordCache {
     /// Creates a cache with zero capacity.
-    pub(super) fn new(env: E) -> RecordCache<E> {
+    pub(super) fn new(env: Env) -> RecordCache {
         let seed = env.rand_u64();
-        let shards = (0..SHARDS).map(|_| RwLock::<E, _>::new(RecordTable::new(seed))).collect();
+        let shards = (0..SHARDS).map(|_| RwLock::new(RecordTable::new(seed))).collect();
         let [used_bytes, bytes_max, misses] = [0; 3].map(AtomicUsize::new);
-        RecordCache {
-            env,
-            garbage: GarbageQueue::new(),
-            shards,
-            used_bytes,
-            bytes_max,
-            misses,
-            hand: Mutex::<E, _>::default(),
-        }
+        RecordCache { garbage: GarbageQueue::new(), shards, used_bytes, bytes_max, misses, hand: Mutex::default() }
     }
 
     /// Returns the memory used by the cached records in bytes, including overhead.
@@ -120,7 +111,7 @@ impl<E: Env> RecordCache<E> {
 
     /// See [`Store::warm`](super::Store::warm).
     pub(super) fn warm(&self, keys: &[&[u8]]) {
-        warm::<E, _>(&self.shards, keys, |records| records);
+        warm(&self.shards, keys, |records| records);
     }
 
     /// Updates or invalidates the cached records that `writes` modifies.
@@ -138,7 +129,7 @@ impl<E: Env> RecordCache<E> {
                     }
                 }),
                 _ => {
-                    planted!(self.env, "cmd_removed_record_cached" => continue);
+                    planted!("cmd_removed_record_cached" => continue);
                     self.change(partition.shard(), |records| records.remove(key));
                 }
             }
@@ -224,7 +215,6 @@ impl<E: Env> RecordCache<E> {
 mod tests {
     use super::*;
     use crate::base::hash::hash64;
-    use crate::env::StdEnv;
     use crate::store::key_layout::{SLOTS, Zone};
     use std::cell::Cell;
 
@@ -243,20 +233,20 @@ mod tests {
         [&[Zone::Record as u8, 0, 0, 0, 0][..], &slot.to_be_bytes(), &hash.to_be_bytes()[..4], &name].concat()
     }
 
-    fn cache() -> RecordCache<StdEnv> {
-        let cache = RecordCache::new(StdEnv);
+    fn cache() -> RecordCache {
+        let cache = RecordCache::new(Env::current());
         cache.resize(BYTES_MAX);
         cache
     }
 
     /// Reads a key until it is cached.
-    fn admit(cache: &RecordCache<StdEnv>, number: usize, bytes: usize) {
+    fn admit(cache: &RecordCache, number: usize, bytes: usize) {
         for _ in 0..ADMITTED_ONE_IN {
             cache.get_or(&key(number), || Ok(Some(Value::from(vec![0; bytes])))).unwrap();
         }
     }
 
-    fn write(cache: &RecordCache<StdEnv>, number: usize, bytes: usize) {
+    fn write(cache: &RecordCache, number: usize, bytes: usize) {
         let mut writes = WriteBatch::new();
         writes.put(key(number), vec![0; bytes]);
         cache.apply(&writes);

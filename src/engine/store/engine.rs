@@ -11,11 +11,11 @@ use super::memory::Partition;
 use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::base::release::Need;
-use crate::env::{Env, StdEnv};
 use crate::lsm::estimate::RangeTotals;
-use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
-use crate::planted;
+use crate::lsm::{CommitInfo, Cursor, DB, Durability, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::store::{Peers, Readers};
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -29,29 +29,29 @@ const LONG_SCAN_ENTRIES_MIN: u64 = 256;
 const UNCACHED_SCAN_BYTES_MIN: u64 = 1 << 20;
 
 /// Stores databases in an engine.
-pub struct EngineStore<E: Env = StdEnv> {
-    engine: Engine<E>,
-    cache: Option<RecordCache<E>>,
+pub struct EngineStore {
+    engine: DB,
+    cache: Option<RecordCache>,
     /// Bytes borrowed from the block cache.
     lent: AtomicUsize,
 }
 
-impl<E: Env> EngineStore<E> {
+impl EngineStore {
     /// Creates a store over `engine`, which must hold no other data: any other keys would be misread as database
     /// entries.
-    pub fn new(engine: Engine<E>) -> EngineStore<E> {
+    pub fn new(engine: DB) -> EngineStore {
         EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
     }
 
     /// Like [`new`](Self::new), but with a record cache. Only `Databases` may use the
     /// store or write to the engine.
-    pub fn with_cache(engine: Engine<E>) -> EngineStore<E> {
+    pub fn with_cache(engine: DB) -> EngineStore {
         let cache = RecordCache::new(engine.env().clone());
         cache.resize(engine.spare_cache_bytes() / 2);
         EngineStore { cache: Some(cache), ..EngineStore::new(engine) }
     }
 
-    /// Like [`Engine::set_memory`], with `cache_bytes` shared between the block and record caches.
+    /// Like [`DB::set_memory`], with `cache_bytes` shared between the block and record caches.
     pub fn set_memory(&self, memtable_bytes: usize, cache_bytes: usize) -> Result<()> {
         self.engine.set_memory(memtable_bytes, cache_bytes)?;
         self.follow_engine();
@@ -80,7 +80,7 @@ impl<E: Env> EngineStore<E> {
 
     /// Resizes the block cache when the record cache moves out of its current increment.
     #[inline]
-    fn lend(&self, cache: &RecordCache<E>) {
+    fn lend(&self, cache: &RecordCache) {
         let bytes_max = cache.bytes_max();
         let lent = self.lent.load(Ordering::Relaxed);
         let held = cache.held_bytes().min(bytes_max);
@@ -105,7 +105,7 @@ impl<E: Env> EngineStore<E> {
 
         // The cache was already updated, so it is stale if the write failed.
         let is_cache_stale = written.is_err();
-        planted!(self.engine.env(), "cmd_refused_record_cached" => let is_cache_stale = false);
+        planted!("cmd_refused_record_cached" => let is_cache_stale = false);
         if is_cache_stale && let Some(cache) = &self.cache {
             cache.clear();
         }
@@ -114,17 +114,17 @@ impl<E: Env> EngineStore<E> {
 
     /// Returns the totals of a range, if computing them costs much less than scanning `count` entries.
     fn totals_for_scan(&self, from: &[u8], to: &[u8], count: usize) -> Option<RangeTotals> {
-        let is_long = count as u64 >= self.limit("cmd.long_scan_entries", LONG_SCAN_ENTRIES_MIN);
+        let is_long = count as u64 >= hooks::limit("cmd.long_scan_entries", LONG_SCAN_ENTRIES_MIN);
         if is_long { self.engine.range_totals(from, to, count / 4) } else { None }
     }
 
     /// Returns the engine, for its statistics.
-    pub fn engine(&self) -> &Engine<E> {
+    pub fn engine(&self) -> &DB {
         &self.engine
     }
 }
 
-impl<E: Env> Store for EngineStore<E> {
+impl Store for EngineStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         match &self.cache {
             Some(cache) if Partition::of(key).has_records() => {
@@ -164,7 +164,7 @@ impl<E: Env> Store for EngineStore<E> {
         // A range that fits in the cache is worth caching for the next scan.
         let bypasses_cache = self.totals_for_scan(from, to, count).is_some_and(|totals| {
             let scanned_bytes = (totals.table_bytes / totals.entries.max(1)).saturating_mul(count as u64);
-            scanned_bytes >= self.limit("cmd.uncached_scan_bytes", UNCACHED_SCAN_BYTES_MIN)
+            scanned_bytes >= hooks::limit("cmd.uncached_scan_bytes", UNCACHED_SCAN_BYTES_MIN)
                 && totals.table_bytes > self.engine.block_cache().capacity_bytes()
         });
 
@@ -208,7 +208,7 @@ impl<E: Env> Store for EngineStore<E> {
     }
 
     fn sync(&self) -> Result<()> {
-        planted!(self.engine.env(), "cmd_reply_before_sync" => return Ok(()));
+        planted!("cmd_reply_before_sync" => return Ok(()));
         self.engine.persist(Durability::Sync)
     }
 
@@ -231,20 +231,12 @@ impl<E: Env> Store for EngineStore<E> {
     fn persistent(&self) -> bool {
         true
     }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.engine.env().limit(name, usual)
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.engine.env().planted(name)
-    }
 }
 
 /// A read-only snapshot of an engine.
-struct FrozenEngine<E: Env>(Snapshot<E>);
+struct FrozenEngine(Snapshot);
 
-impl<E: Env> FixedStore for FrozenEngine<E> {
+impl FixedStore for FrozenEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.0.get(key)
     }
@@ -263,9 +255,9 @@ impl<E: Env> FixedStore for FrozenEngine<E> {
 }
 
 /// Read-only access to a stopped server's databases.
-pub struct StoppedEngine<E: Env = StdEnv>(pub ReadOnly<E>);
+pub struct StoppedEngine(pub ReadOnly);
 
-impl<E: Env> FixedStore for StoppedEngine<E> {
+impl FixedStore for StoppedEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.0.get(key)
     }
@@ -281,18 +273,18 @@ impl<E: Env> FixedStore for StoppedEngine<E> {
 
 /// An earlier snapshot, read from a copy of its engine.
 #[derive(Clone)]
-pub struct SliceStore<E: Env> {
-    engine: ReadOnly<E>,
+pub struct SliceStore {
+    engine: ReadOnly,
     prefix: Vec<u8>,
 }
 
-impl<E: Env> SliceStore<E> {
-    pub fn new(engine: &ReadOnly<E>, slice: &EngineSlice) -> SliceStore<E> {
+impl SliceStore {
+    pub fn new(engine: &ReadOnly, slice: &EngineSlice) -> SliceStore {
         SliceStore { engine: engine.as_of(slice.seq), prefix: slice.prefix.clone() }
     }
 }
 
-impl<E: Env> FixedStore for SliceStore<E> {
+impl FixedStore for SliceStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.engine.get([&self.prefix, key].concat())
     }

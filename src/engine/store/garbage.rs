@@ -6,7 +6,7 @@
 
 use super::records::RemovedRecords;
 use super::tree::Removed;
-use crate::env::{Env, Mutex};
+use aidb_env::Mutex;
 
 /// Smaller amounts are freed inline, which takes at most about 0.1 ms.
 const QUEUED_BYTES_MIN: usize = 128 << 10;
@@ -19,11 +19,11 @@ pub(super) struct Garbage {
 }
 
 /// Memory waiting to be freed. Queuing is enabled by the first [`take`](Self::take).
-pub(super) struct GarbageQueue<E: Env>(Mutex<E, Option<Vec<Garbage>>>);
+pub(super) struct GarbageQueue(Mutex<Option<Vec<Garbage>>>);
 
-impl<E: Env> GarbageQueue<E> {
-    pub(super) fn new() -> GarbageQueue<E> {
-        GarbageQueue(Mutex::<E, _>::new(None))
+impl GarbageQueue {
+    pub(super) fn new() -> GarbageQueue {
+        GarbageQueue(Mutex::new(None))
     }
 
     /// Queues `garbage` if it is large and queuing is enabled. Otherwise frees it inline.

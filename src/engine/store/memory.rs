@@ -25,10 +25,10 @@ use super::records::{self, RecordTable};
 use super::{InMemory, LockedTrees, Position, Store, Walk};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
-use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::batch::format::Operation;
 use crate::lsm::{Value, WriteBatch};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, RwLock};
 use partition::ShardSet;
 use shard::{Shard, end_of};
 use std::ops::{Range, RangeInclusive};
@@ -40,14 +40,10 @@ pub(super) use partition::{Partition, SHARDS, shard_of};
 pub use undo::{Edit, LogId};
 
 /// Stores databases in memory.
-pub struct MemoryStore<E: Env = StdEnv> {
-    /// Provides limits and planted bugs.
-    env: Option<E>,
-    /// Provides planted bugs to a store without an environment.
-    is_planted: fn(&'static str) -> bool,
-    shards: Vec<RwLock<E, Shard>>,
-    gate: RwLock<E, ()>,
-    garbage: GarbageQueue<E>,
+pub struct MemoryStore {
+    shards: Vec<RwLock<Shard>>,
+    gate: RwLock<()>,
+    garbage: GarbageQueue,
     /// Total memory used by all shards, in bytes.
     held: AtomicUsize,
     /// The initial touch for new entries.
@@ -55,38 +51,30 @@ pub struct MemoryStore<E: Env = StdEnv> {
     is_in_place: bool,
 }
 
-impl<E: Env> MemoryStore<E> {
+impl MemoryStore {
     /// Creates an empty store.
-    pub fn new() -> MemoryStore<E> {
-        MemoryStore::of(None, (0..SHARDS).map(|_| Shard::new(0)))
+    pub fn new() -> MemoryStore {
+        MemoryStore::of((0..SHARDS).map(|_| Shard::new(0)))
     }
 
-    /// Creates an empty store with the internal limits of `env`, and a random seed for its hash tables.
-    pub fn in_env(env: E) -> MemoryStore<E> {
+    /// Creates an empty store whose hash tables have a random seed from `env`.
+    pub fn in_env(env: &Env) -> MemoryStore {
         let seed = env.rand_u64();
-        MemoryStore::of(Some(env), (0..SHARDS).map(|_| Shard::new(seed)))
+        MemoryStore::of((0..SHARDS).map(|_| Shard::new(seed)))
     }
 
     /// Lets commands modify elements directly in the store before they commit, which is faster. Those updates bypass
     /// [`Store::write`].
     #[must_use]
-    pub fn in_place(self) -> MemoryStore<E> {
+    pub fn in_place(self) -> MemoryStore {
         MemoryStore { is_in_place: true, ..self }
     }
 
-    /// Enables the planted bugs selected by `is_planted` in a store without an environment.
-    #[must_use]
-    pub fn with_bugs(self, is_planted: fn(&'static str) -> bool) -> MemoryStore<E> {
-        MemoryStore { is_planted, ..self }
-    }
-
-    fn of(env: Option<E>, shards: impl Iterator<Item = Shard>) -> MemoryStore<E> {
-        let shards = shards.map(RwLock::<E, _>::new).collect();
+    fn of(shards: impl Iterator<Item = Shard>) -> MemoryStore {
+        let shards = shards.map(RwLock::new).collect();
         let store = MemoryStore {
-            env,
-            is_planted: |_| false,
             shards,
-            gate: RwLock::<E, _>::new(()),
+            gate: RwLock::new(()),
             garbage: GarbageQueue::new(),
             held: AtomicUsize::new(0),
             touch: AtomicU32::new(0),
@@ -123,7 +111,7 @@ impl<E: Env> MemoryStore<E> {
         if let [shard] = shards {
             return vec![view(&shard.read())];
         }
-        planted!(self, "cmd_snapshot_half_batch" => return shards.iter().map(|shard| view(&shard.read())).collect());
+        planted!("cmd_snapshot_half_batch" => return shards.iter().map(|shard| view(&shard.read())).collect());
         let _gate = self.gate.write();
         let locked: Vec<_> = shards.iter().map(|shard| shard.read()).collect();
         locked.into_iter().map(|shard| view(&shard)).collect()
@@ -153,7 +141,7 @@ impl<E: Env> MemoryStore<E> {
         }
 
         let gate = if touched.has_several() { Some(self.gate.read()) } else { None };
-        planted!(self, "cmd_shards_without_gate" => let gate = { drop(gate); None });
+        planted!("cmd_shards_without_gate" => let gate = { drop(gate); None });
 
         let mut garbage = Garbage::default();
         let touch = self.touch.load(Ordering::Relaxed);
@@ -181,7 +169,7 @@ impl<E: Env> MemoryStore<E> {
     }
 }
 
-impl<E: Env> Default for MemoryStore<E> {
+impl Default for MemoryStore {
     fn default() -> Self {
         MemoryStore::new()
     }
@@ -205,7 +193,7 @@ fn shards_of(operation: &Operation<'_>) -> Result<Range<usize>> {
 }
 
 /// Implements [`Store::warm`] for any shard type. `records_of` returns a shard's record table.
-pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
+pub(super) fn warm<S>(shards: &[RwLock<S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
     // Prefetching is only a hint, so skip any shard that a writer has locked.
     let mut locked = Vec::with_capacity(keys.len());
     let mut indexes = [u8::MAX; SHARDS];
@@ -222,7 +210,7 @@ pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_o
     records::warm(keys.len(), keys.iter().filter_map(|key| Some((table_of(key)?, *key))));
 }
 
-impl<E: Env> Store for MemoryStore<E> {
+impl Store for MemoryStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         Ok(self.shards[shard_of(key)].read().get(key))
     }
@@ -233,7 +221,7 @@ impl<E: Env> Store for MemoryStore<E> {
     }
 
     fn warm(&self, keys: &[&[u8]]) {
-        warm::<E, _>(&self.shards, keys, |shard| &shard.records);
+        warm(&self.shards, keys, |shard| &shard.records);
     }
 
     fn in_memory(&self) -> Option<&dyn InMemory> {
@@ -269,21 +257,13 @@ impl<E: Env> Store for MemoryStore<E> {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         let view: fn(&Shard) -> Shard = Shard::committed;
-        planted!(self, "cmd_snapshot_beside_batch" => let view = Shard::frozen);
-        let frozen = MemoryStore::<E>::of(self.env.clone(), self.frozen(0..=SHARDS - 1, view).into_iter());
+        planted!("cmd_snapshot_beside_batch" => let view = Shard::frozen);
+        let frozen = MemoryStore::of(self.frozen(0..=SHARDS - 1, view).into_iter());
         Ok(Arc::new(MemoryStore { is_in_place: self.is_in_place, ..frozen }))
     }
 
     fn persistent(&self) -> bool {
         false
-    }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.env.as_ref().map_or(usual, |env| env.limit(name, usual))
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.env.as_ref().map_or_else(|| (self.is_planted)(name), |env| env.planted(name))
     }
 }
 

@@ -26,8 +26,7 @@ use tree::Tree;
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::base::release::{Need, Release};
-use crate::env::Env;
-use crate::lsm::{Engine, Value, WriteBatch};
+use crate::lsm::{DB, Value, WriteBatch};
 use std::sync::Arc;
 
 /// The position of a write in the store's log. Later writes have greater positions. The default is before every write.
@@ -56,7 +55,7 @@ pub struct Readers {
 
 impl Readers {
     /// Returns the compatibility requirements for the data in `engine`.
-    pub fn of<E: Env>(engine: &Engine<E>, peers: Peers) -> Readers {
+    pub fn of(engine: &DB, peers: Peers) -> Readers {
         Readers { compatible_with: engine.compatible_with(), needed: engine.needed_release(), peers }
     }
 }
@@ -217,19 +216,9 @@ pub trait Store: Send + Sync {
     }
 
     /// Locks out binaries that lack a feature before its data is written; see
-    /// [`Engine::require`](crate::Engine::require).
+    /// [`DB::require`](crate::DB::require).
     fn require(&self, _need: Need<'_>) -> Result<()> {
         Ok(())
-    }
-
-    /// Returns an internal limit: `usual`, or a lower value in simulation ([`Env::limit`](crate::env::Env::limit)).
-    fn limit(&self, _name: &'static str, usual: u64) -> u64 {
-        usual
-    }
-
-    /// Returns whether a planted bug is enabled, which happens only in tests.
-    fn planted(&self, _name: &'static str) -> bool {
-        false
     }
 }
 

@@ -7,15 +7,14 @@ use super::upgrade::{RowMerge, RustType, Step, StepKind};
 use super::view::Types;
 use super::{Codec, CodecError, Index, Indexed, IndexedMap, Key, Map, MapDef, MapView, StepOutput};
 use crate::base::Result;
-use crate::env::Env;
-use crate::lsm::{Engine, ReadOnly};
+use crate::lsm::{DB, ReadOnly};
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
 /// Collects migration steps and indexes, and then opens the map in the database `D`.
 ///
-/// Start with [`Engine::migrate`]. End with `open`, or pass several builders to [`Engine::upgrade`] so that their maps
+/// Start with [`DB::migrate`]. End with `open`, or pass several builders to [`DB::upgrade`] so that their maps
 /// change together. `docs/library/schemas.md` has complete examples.
 ///
 /// A migration or an index build needs the map to itself, so it must have no live handle, iterator or watch. Other maps
@@ -29,7 +28,7 @@ pub struct MapBuilder<'a, D, K, V, C, const INDEXED: bool> {
     types: Types<K, V, C>,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Prepares to open a map that has [indexes](Index), or may be stored at another [version](MapDef::version).
     ///
     /// ```
@@ -51,7 +50,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> ReadOnly<E> {
+impl ReadOnly {
     /// Prepares to read a map through some or all of its indexes, which you declare with [`with`](MapBuilder::with).
     pub fn migrate<'a, K: Key, V: 'static, C: Codec<V>>(
         &self,
@@ -116,7 +115,7 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
     /// ```
     ///
     /// If `from` has another name, the step *copies*: it never changes that map, and runs only once. That fills a new
-    /// map from one that stays as it is, or splits a map that gets a new version in the same [upgrade](Engine::upgrade).
+    /// map from one that stays as it is, or splits a map that gets a new version in the same [upgrade](DB::upgrade).
     /// To rename a map, use [`move_from`](Self::move_from).
     pub fn convert<OldK: Key, OldV: 'static, OldC: Codec<OldV>, NewK: Key, NewV: 'static, NewC: Codec<NewV>>(
         mut self,
@@ -240,10 +239,10 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C, false> {
+impl<K: Key, V: 'static, C: Codec<V>> MapBuilder<'_, &DB, K, V, C, false> {
     /// Opens the map, after migrating it if its stored version differs. Entries keep their expiry.
     ///
-    /// This is an [upgrade](Engine::upgrade) of one map. The declared version can also be lower than the stored one,
+    /// This is an [upgrade](DB::upgrade) of one map. The declared version can also be lower than the stored one,
     /// which rolls a migration back. Migrating an indexed map rebuilds its indexes.
     ///
     /// # Errors
@@ -251,17 +250,17 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a step fails, or the map has a live
     /// handle. [`Decode`](crate::ErrorKind::Decode) if a value does not fit its step, and
     /// [`Panicked`](crate::ErrorKind::Panicked) if a step panics. [`Duplicate`](crate::ErrorKind::Duplicate) if two rows
-    /// get the same key. [`Error::key`](crate::Error::key) names the old entry. Otherwise as [`Engine::map`], or
+    /// get the same key. [`Error::key`](crate::Error::key) names the old entry. Otherwise as [`DB::map`], or
     /// [`NoSpace`](crate::ErrorKind::NoSpace). A failure never leaves the map partly migrated.
     ///
     /// # Durability
-    /// Same as [`Engine::upgrade`].
-    pub fn open(self) -> Result<Map<K, V, C, E>> {
+    /// Same as [`DB::upgrade`].
+    pub fn open(self) -> Result<Map<K, V, C>> {
         Ok(self.request.open(self.db)?.typed())
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C, true> {
+impl<K: Key, V: 'static, C: Codec<V>> MapBuilder<'_, &DB, K, V, C, true> {
     /// Opens the map, after migrating it and building its indexes as necessary.
     ///
     /// # Errors
@@ -270,20 +269,20 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C
     /// that is neither declared nor removed, or a compaction filter.
     ///
     /// # Durability
-    /// Same as [`Engine::upgrade`].
-    pub fn open(self) -> Result<IndexedMap<K, V, C, E>> {
+    /// Same as [`DB::upgrade`].
+    pub fn open(self) -> Result<IndexedMap<K, V, C>> {
         let (db, request) = self.into_request();
         Ok(request.open(db)?.indexed())
     }
 }
 
-impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &ReadOnly<E>, K, V, C, true> {
+impl<K: Key, V: 'static, C: Codec<V>> MapBuilder<'_, &ReadOnly, K, V, C, true> {
     /// Opens the map for reading. Nothing is migrated, built or removed.
     ///
     /// # Errors
     /// Those of [`ReadOnly::map`], and [`NotFound`](crate::ErrorKind::NotFound) if an index is not built as declared,
     /// which includes one that another function has built.
-    pub fn open(self) -> Result<MapView<K, V, C, Indexed<ReadOnly<E>>>> {
+    pub fn open(self) -> Result<MapView<K, V, C, Indexed<ReadOnly>>> {
         let (db, request) = self.into_request();
         IndexSet::open_read_only(db, request).map(|(context, indexed)| MapView::new(context, indexed))
     }

@@ -13,7 +13,6 @@ use super::survey::visit_readable;
 use super::{Codec, Key, KeyWriter, MapContext, MapDef, decode_entry};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::{CATALOG_KEYSPACE, ReadOnly, Readable};
 use std::sync::Arc;
 
@@ -169,8 +168,7 @@ impl MapTypes {
     }
 
     /// Returns the map's keyspace, whose reads fail once a refresh shows that another process has changed its types.
-    #[inline(never)]
-    pub(super) fn open_read_only<E: Env>(&self, db: &ReadOnly<E>) -> Result<(Arc<MapContext>, ReadOnly<E>)> {
+    pub(super) fn open_read_only(&self, db: &ReadOnly) -> Result<(Arc<MapContext>, ReadOnly)> {
         self.validate()?;
         let rows = db.keyspace(&self.name)?;
         let (name, id) = (&*self.name, rows.keyspace_id());

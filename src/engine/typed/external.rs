@@ -13,8 +13,7 @@ use super::shape::Shape;
 use super::transfer::MapFormats;
 use super::{Codec, DeletedRange, EncodeValue, Key, KeyWriter, MapContext, MapDef};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
-use crate::lsm::{Engine, Entry, Keyspace, KeyspaceOptions, ReadOnly, WriteBatch, version_keyspace_name};
+use crate::lsm::{DB, Entry, Keyspace, KeyspaceOptions, ReadOnly, WriteBatch, version_keyspace_name};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -85,7 +84,7 @@ impl ExternalRecord {
     }
 
     /// Returns the record for a copy of the local map `name`, or `None` if that only marks a name that has moved.
-    pub fn of_local<E: Env>(db: &ReadOnly<E>, name: &str) -> Result<Option<ExternalRecord>> {
+    pub fn of_local(db: &ReadOnly, name: &str) -> Result<Option<ExternalRecord>> {
         let Some(formats) = MapFormats::read(db, name)? else {
             return Err(Error::invalid_argument(format_args!(
                 "{} has the untyped keyspace {name:?}, but a replicated map does not support keyspaces: open it once \
@@ -112,7 +111,7 @@ impl ExternalRecord {
     }
 
     /// Creates an empty local map with this record in a database that nothing else uses.
-    pub fn create_local<E: Env>(&self, db: &Engine<E>, name: &str) -> Result<Keyspace<E>> {
+    pub fn create_local(&self, db: &DB, name: &str) -> Result<Keyspace> {
         let rows = db.keyspace(name, KeyspaceOptions::default())?;
         let (id, version) = (rows.id(), self.main.version);
         if version > 1 {
@@ -157,7 +156,6 @@ impl ExternalMap {
         ExternalMap::of_types(MapTypes::of(definition))
     }
 
-    #[inline(never)]
     fn of_types(types: MapTypes) -> Result<ExternalMap> {
         types.validate()?;
         let declared = ExternalRecord {

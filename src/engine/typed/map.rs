@@ -4,8 +4,7 @@ use super::view::Types;
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain};
 use super::{MapRequest, MapTypes, RowWriter, prefix_range};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
-use crate::lsm::{CommitInfo, Engine, Keyspace, ReadOnly};
+use crate::lsm::{CommitInfo, DB, Keyspace, ReadOnly};
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -41,7 +40,7 @@ impl<'a, K, V, C> MapDef<'a, K, V, C> {
 
     /// Declares the version of the value type, starting at 1, which is also the version of a map without one.
     ///
-    /// A map that is stored at another version opens only through [`Engine::migrate`].
+    /// A map that is stored at another version opens only through [`DB::migrate`].
     #[must_use]
     pub const fn version(self, version: u32) -> Self {
         MapDef { settings: MapSettings { version: Some(version), ..self.settings }, ..self }
@@ -66,7 +65,7 @@ impl<'a, K, V, C> MapDef<'a, K, V, C> {
         MapDef { settings: MapSettings { removed_fields: paths, ..self.settings }, ..self }
     }
 
-    /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`Engine::map_version`].
+    /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`DB::map_version`].
     pub const fn name(&self) -> &'a str {
         self.name
     }
@@ -105,9 +104,9 @@ impl<K, V, C> fmt::Debug for MapDef<'_, K, V, C> {
 /// assert_eq!(latest, 95);
 /// # Ok::<(), aidb::Error>(())
 /// ```
-pub type Map<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Keyspace<E>>;
+pub type Map<K, V, C = Plain> = MapView<K, V, C, Keyspace>;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Opens a typed map, creating it if it does not exist. Keep the handle rather than calling this per request.
     ///
     /// An existing untyped keyspace becomes a map if its first and last entry decode as these types.
@@ -116,7 +115,7 @@ impl<E: Env> Engine<E> {
     /// [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the map has another version.
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema, has
     /// indexes, or has moved. Also the errors of [`keyspace`](Self::keyspace).
-    pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, E>> {
+    pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C>> {
         Ok(MapRequest::new(MapTypes::of(definition)).open(self)?.typed())
     }
 
@@ -136,11 +135,11 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> ReadOnly<E> {
+impl ReadOnly {
     /// Opens a typed map for reading. It follows [`refresh`](Self::refresh).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and those of [`Engine::map`] if it has
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and those of [`DB::map`] if it has
     /// another version or other types.
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<MapView<K, V, C, Self>> {
         MapTypes::of(definition).open_read_only(self).map(|(context, rows)| MapView::new(context, rows))
@@ -149,13 +148,13 @@ impl<E: Env> ReadOnly<E> {
 
 /// # Direct writes and size estimates
 /// Each write is atomic, and by default it is on disk when the call returns.
-impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> Map<K, V, C> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
         self.raw.put(KeyWriter::of(key), self.context.encode(value)?)
     }
 
-    /// Sets `key` to `value` until `ttl` has passed; see [`Engine::put_with_ttl`].
+    /// Sets `key` to `value` until `ttl` has passed; see [`DB::put_with_ttl`].
     pub fn put_with_ttl(
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
@@ -177,7 +176,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
     ///
     /// `update` receives `None` if the key has no value, and deletes it by returning `None`. An entry that it creates
-    /// does not expire. It runs in a [transaction](Engine::try_transact), and so runs again after a conflict.
+    /// does not expire. It runs in a [transaction](DB::try_transact), and so runs again after a conflict.
     pub fn update(
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
@@ -186,7 +185,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         self.writer().update::<K, V, C>(&KeyWriter::of(key), &mut update)
     }
 
-    /// Bulk-loads entries in strictly ascending key order, all or none; see [`Engine::ingest`].
+    /// Bulk-loads entries in strictly ascending key order, all or none; see [`DB::ingest`].
     pub fn ingest(&self, entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)>) -> Result<CommitInfo> {
         let encode = |(key, value)| Ok((KeyWriter::of(&key), self.context.encode::<V, C>(&value)?));
         self.raw.try_ingest(&mut entries.into_iter().map(encode))
@@ -222,7 +221,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         self.raw.approximate_bytes(range.encode_bounds())
     }
 
-    fn writer(&self) -> RowWriter<'_, E> {
+    fn writer(&self) -> RowWriter<'_> {
         RowWriter { context: &self.context, transaction: None, rows: &self.raw, indexes: None }
     }
 }

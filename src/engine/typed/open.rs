@@ -13,10 +13,10 @@ use super::shape::Shape;
 use super::upgrade::{self, RowMerge, RustType, Step};
 use super::{Indexed, IndexedMap, Map, MapContext, MapView};
 use crate::base::{Error, Result};
-use crate::env::{Env, MutexGuard};
 use crate::lsm::version_keyspace_name;
-use crate::lsm::{CATALOG_KEYSPACE, Engine, FormatFence, Keyspace, MapHandles, ReadOnly, WriteBatch};
-use crate::planted;
+use crate::lsm::{CATALOG_KEYSPACE, DB, FormatFence, Keyspace, MapHandles, ReadOnly, WriteBatch};
+use aidb_env::MutexGuard;
+use aidb_env::planted;
 use std::sync::{Arc, Weak};
 
 /// Everything that a program declares about a map.
@@ -32,18 +32,18 @@ pub(crate) struct MapRequest<'a> {
 }
 
 /// An open map, without its types.
-pub(crate) struct OpenedMap<E: Env> {
+pub(crate) struct OpenedMap {
     context: Arc<MapContext>,
-    rows: Keyspace<E>,
-    indexes: Option<IndexSet<Keyspace<E>>>,
+    rows: Keyspace,
+    indexes: Option<IndexSet<Keyspace>>,
 }
 
-impl<E: Env> OpenedMap<E> {
-    pub(crate) fn typed<K, V, C>(self) -> Map<K, V, C, E> {
+impl OpenedMap {
+    pub(crate) fn typed<K, V, C>(self) -> Map<K, V, C> {
         MapView::new(self.context, self.rows)
     }
 
-    pub(crate) fn indexed<K, V, C>(self) -> IndexedMap<K, V, C, E> {
+    pub(crate) fn indexed<K, V, C>(self) -> IndexedMap<K, V, C> {
         let set = Arc::new(self.indexes.expect("the builder is for an indexed map"));
         MapView::new(self.context, Indexed { rows: self.rows, set })
     }
@@ -62,14 +62,12 @@ impl MapRequest<'_> {
         }
     }
 
-    #[inline(never)]
-    pub(crate) fn open<E: Env>(&self, db: &Engine<E>) -> Result<OpenedMap<E>> {
+    pub(crate) fn open(&self, db: &DB) -> Result<OpenedMap> {
         Ok(upgrade::open_all(db, std::slice::from_ref(self))?.pop().expect("one map was declared"))
     }
 
     /// Drops the map, and returns true if it existed.
-    #[inline(never)]
-    pub(crate) fn drop_map<E: Env>(&self, db: &Engine<E>) -> Result<bool> {
+    pub(crate) fn drop_map(&self, db: &DB) -> Result<bool> {
         self.types.validate()?;
         let Some(rows) = db.find_keyspace(&self.types.name) else { return Ok(false) };
         let mut map = LockedMap::new(db, &rows, &self.types)?;
@@ -102,7 +100,7 @@ impl MapRequest<'_> {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Returns the [version](super::MapDef::version) at which the map `name` is stored, without opening it.
     ///
     /// Returns `None` if there is no such map, if it has moved, or if `name` is an untyped keyspace. During an upgrade,
@@ -126,8 +124,8 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> ReadOnly<E> {
-    /// Returns the version of the map `name` at the last refresh; see [`Engine::map_version`].
+impl ReadOnly {
+    /// Returns the version of the map `name` at the last refresh; see [`DB::map_version`].
     ///
     /// # Errors
     /// The catalog cannot be read.
@@ -140,10 +138,10 @@ impl<E: Env> ReadOnly<E> {
 }
 
 /// A map that no other thread can open.
-pub(super) struct LockedMap<'a, E: Env> {
-    pub(super) db: &'a Engine<E>,
-    pub(super) rows: &'a Keyspace<E>,
-    pub(super) catalog: Keyspace<E>,
+pub(super) struct LockedMap<'a> {
+    pub(super) db: &'a DB,
+    pub(super) rows: &'a Keyspace,
+    pub(super) catalog: Keyspace,
     pub(super) types: &'a MapTypes,
     /// Unless `is_recorded`, this has the declared types.
     pub(super) record: MapRecord,
@@ -154,12 +152,12 @@ pub(super) struct LockedMap<'a, E: Env> {
     has_new_shape: bool,
     write_error: Option<Error>,
     /// Lifted before the lock is released.
-    pub(super) fence: Option<FormatFence<E>>,
-    pub(super) handles: MutexGuard<'a, E, MapHandles>,
+    pub(super) fence: Option<FormatFence>,
+    pub(super) handles: MutexGuard<'a, MapHandles>,
 }
 
-impl<'a, E: Env> LockedMap<'a, E> {
-    pub(super) fn new(db: &'a Engine<E>, rows: &'a Keyspace<E>, types: &'a MapTypes) -> Result<Self> {
+impl<'a> LockedMap<'a> {
+    pub(super) fn new(db: &'a DB, rows: &'a Keyspace, types: &'a MapTypes) -> Result<Self> {
         let catalog = db.catalog()?;
         let handles = rows.lock_map_handles();
         let stored = types.read_record(&catalog, rows.id())?;
@@ -185,7 +183,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
         })
     }
 
-    pub(super) fn stored(&self) -> StoredMap<'_, Keyspace<E>> {
+    pub(super) fn stored(&self) -> StoredMap<'_, Keyspace> {
         StoredMap { name: self.rows.name(), id: self.rows.id(), rows: self.rows, catalog: &self.catalog }
     }
 
@@ -210,7 +208,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
             Some(shape) if !recorded.is_exact() => Some(types.adopt(self.rows, shape)?),
             extended => extended.or_else(|| resets_shape.then(Shape::default)),
         };
-        planted!(self.db.env(), "map_shape_not_extended" => let shape = if recorded.is_exact() { None } else { shape });
+        planted!("map_shape_not_extended" => let shape = if recorded.is_exact() { None } else { shape });
         if let Some(shape) = shape.filter(|shape| resets_shape || *shape != recorded) {
             self.has_new_shape = true;
             new_records.extend(record::shape_entries(self.rows.name(), self.rows.id(), version, &shape));
@@ -264,7 +262,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
     }
 
     /// Returns a handle for the map, whose types have been checked.
-    pub(super) fn into_opened(mut self, indexes: Option<IndexSet<Keyspace<E>>>) -> OpenedMap<E> {
+    pub(super) fn into_opened(mut self, indexes: Option<IndexSet<Keyspace>>) -> OpenedMap {
         let name = self.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| self.rows.name().into());
         self.handles.name = Some(Arc::downgrade(&name));
         let specs = indexes.as_ref().map_or(&[][..], |set| &set.schema.specs);

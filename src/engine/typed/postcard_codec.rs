@@ -43,7 +43,7 @@ use std::convert::Infallible;
 /// You need no new [version](super::MapDef::version) to rename fields and variants, add or remove newtypes, append
 /// variants, or widen an integer of 16 bits or more with the same signedness. A type that has opened the map before
 /// still does, so you can roll such a change back, and a value that does not fit it is a
-/// [`Decode`](crate::ErrorKind::Decode) error. Any other change needs a [migration](crate::Engine::migrate), including
+/// [`Decode`](crate::ErrorKind::Decode) error. Any other change needs a [migration](crate::DB::migrate), including
 /// another order of the fields.
 ///
 /// No schema shows a new meaning for the same bytes, such as seconds in place of milliseconds, or a set in place of a

@@ -3,19 +3,18 @@
 use super::index::{IndexSet, RowBounds};
 use super::{Codec, Key, KeyWriter, MapContext, decode_value};
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::{Keyspace, Lifetime, Transaction};
-use crate::planted;
+use aidb_env::planted;
 use std::borrow::Cow;
 use std::ops::RangeBounds;
 
 /// Writes one row, with its index entries.
-pub(crate) struct RowWriter<'a, E: Env> {
+pub(crate) struct RowWriter<'a> {
     pub(crate) context: &'a MapContext,
     /// If `None`, the write runs in a transaction of its own.
-    pub(crate) transaction: Option<&'a mut Transaction<E>>,
-    pub(crate) rows: &'a Keyspace<E>,
-    pub(crate) indexes: Option<&'a IndexSet<Keyspace<E>>>,
+    pub(crate) transaction: Option<&'a mut Transaction>,
+    pub(crate) rows: &'a Keyspace,
+    pub(crate) indexes: Option<&'a IndexSet<Keyspace>>,
 }
 
 /// A row's value and lifetime, or `None` if it does not exist.
@@ -40,7 +39,7 @@ pub(crate) fn row_bounds<T: AsRef<[u8]>>(range: impl RangeBounds<T>) -> RowBound
     (range.start_bound().map(|key| key.as_ref().to_vec()), range.end_bound().map(|key| key.as_ref().to_vec()))
 }
 
-impl<E: Env> RowWriter<'_, E> {
+impl RowWriter<'_> {
     pub(crate) fn put(self, key: &KeyWriter, value: &[u8], lifetime: Lifetime) -> Result<()> {
         self.write(key.as_ref(), OldRow::Ignored, &mut |_| Ok(RowChange::Put(Cow::Borrowed(value), lifetime))).map(drop)
     }
@@ -95,7 +94,7 @@ impl<E: Env> RowWriter<'_, E> {
                 RowChange::Delete => None,
                 RowChange::Put(value, lifetime) => Some((&**value, *lifetime)),
             };
-            planted!(rows.engine().env(), "map_update_drops_expiry" => let new = match new {
+            planted!("map_update_drops_expiry" => let new = match new {
                 Some((value, Lifetime::Until(_))) => Some((value, Lifetime::Forever)),
                 other => other,
             });
@@ -112,7 +111,7 @@ impl<E: Env> RowWriter<'_, E> {
     }
 
     /// After an error, the transaction has none of the writes of `body`.
-    fn run(self, body: &mut dyn FnMut(&mut Transaction<E>) -> Result<bool>) -> Result<bool> {
+    fn run(self, body: &mut dyn FnMut(&mut Transaction) -> Result<bool>) -> Result<bool> {
         match self.transaction {
             Some(transaction) => transaction.atomically(body),
             None => self.rows.engine().try_transact(body),

@@ -3,7 +3,6 @@
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView};
 use super::{RowWriter, prefix_range};
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::{Keyspace, Scoped, Sealed, Snapshot, Transaction, WriteBatch};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 /// What a [`Map`] or an [`IndexedMap`](super::IndexedMap) reads through, so that snapshots and transactions take both.
 ///
 /// This trait is sealed.
-pub trait MapRows<E: Env>: Sealed {
+pub trait MapRows: Sealed {
     /// What it reads through within the snapshot or transaction `S`.
     type Within<'a, S>
     where
@@ -21,26 +20,26 @@ pub trait MapRows<E: Env>: Sealed {
     fn within<S>(&self, scope: S) -> Self::Within<'_, S>;
 }
 
-impl<E: Env> MapRows<E> for Keyspace<E> {
-    type Within<'a, S> = Scoped<'a, S, E>;
+impl MapRows for Keyspace {
+    type Within<'a, S> = Scoped<'a, S>;
 
-    fn within<S>(&self, scope: S) -> Scoped<'_, S, E> {
+    fn within<S>(&self, scope: S) -> Scoped<'_, S> {
         Scoped { scope, keyspace: self }
     }
 }
 
 impl<K, V, C, R> MapView<K, V, C, R> {
-    fn within<S, E: Env>(&self, scope: S) -> MapView<K, V, C, R::Within<'_, S>>
+    fn within<S>(&self, scope: S) -> MapView<K, V, C, R::Within<'_, S>>
     where
-        R: MapRows<E>,
+        R: MapRows,
     {
         MapView::new(Arc::clone(&self.context), self.raw.within(scope))
     }
 }
 
-impl<E: Env> Snapshot<E> {
+impl Snapshot {
     /// Returns `map` and any indexes as they were when the snapshot was taken.
-    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows<E> + 'a>(
+    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows + 'a>(
         &'a self,
         map: &'a impl AsRef<MapView<K, V, C, R>>,
     ) -> MapView<K, V, C, R::Within<'a, &'a Self>> {
@@ -48,11 +47,11 @@ impl<E: Env> Snapshot<E> {
     }
 }
 
-impl<E: Env> Transaction<E> {
+impl Transaction {
     /// Returns a view that reads and writes any map as part of this transaction, whether it is indexed, async or neither.
     ///
     /// The view borrows the transaction, but its iterators do not, so you can read or write any map during a scan.
-    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows<E> + 'a>(
+    pub fn map<'a, K: 'a, V: 'a, C: 'a, R: MapRows + 'a>(
         &'a mut self,
         map: &'a impl AsRef<MapView<K, V, C, R>>,
     ) -> MapView<K, V, C, R::Within<'a, &'a mut Self>> {
@@ -62,10 +61,10 @@ impl<E: Env> Transaction<E> {
 
 impl WriteBatch {
     /// Returns a view that adds writes for a [`Map`] or [`AsyncMap`](crate::AsyncMap) to this batch.
-    pub fn map<'a, K: 'a, V: 'a, C: 'a, E: Env>(
+    pub fn map<'a, K: 'a, V: 'a, C: 'a>(
         &'a mut self,
-        map: &'a impl AsRef<Map<K, V, C, E>>,
-    ) -> MapView<K, V, C, Scoped<'a, &'a mut Self, E>> {
+        map: &'a impl AsRef<Map<K, V, C>>,
+    ) -> MapView<K, V, C, Scoped<'a, &'a mut Self>> {
         self.pin_formats(&map.as_ref().raw);
         map.as_ref().within(self)
     }
@@ -73,7 +72,7 @@ impl WriteBatch {
 
 /// # In a transaction
 /// Writes are visible to the transaction's own reads at once, and to others when it commits.
-impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transaction<E>, E>> {
+impl<K: Key, V, C: Codec<V>> MapView<K, V, C, Scoped<'_, &mut Transaction>> {
     /// Returns the value of `key`, which a pessimistic transaction locks; see [`Transaction::get_for_update`].
     pub fn get_for_update(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
         let key = KeyWriter::of(key);
@@ -133,14 +132,14 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         self.raw.scope.delete_range_in(self.raw.keyspace, prefix_range(prefix))
     }
 
-    fn writer(&mut self) -> RowWriter<'_, E> {
+    fn writer(&mut self) -> RowWriter<'_> {
         RowWriter { context: &self.context, transaction: Some(self.raw.scope), rows: self.raw.keyspace, indexes: None }
     }
 }
 
 /// # In a batch
 /// Nothing is written until the batch is. A key or value over the size limit makes the whole batch invalid.
-impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch, E>> {
+impl<K: Key, V, C: Codec<V>> MapView<K, V, C, Scoped<'_, &mut WriteBatch>> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
         let value = self.context.encode(value)?;

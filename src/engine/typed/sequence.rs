@@ -13,9 +13,9 @@
 
 use super::{KeyWriter, Map, MapDef, record};
 use crate::base::{Error, Result};
-use crate::env::{Env, Mutex, StdEnv};
-use crate::lsm::{Durability, Engine};
-use crate::planted;
+use crate::lsm::{DB, Durability};
+use aidb_env::Mutex;
+use aidb_env::planted;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,14 +32,14 @@ const MARGIN: u64 = 1 << 40;
 ///
 /// It reserves IDs in blocks with one synced write each, whatever the database's durability, so most calls do no I/O.
 /// An ID is therefore never returned twice, but a restart skips up to 4,095. IDs increase among the clones of one
-/// handle. Handles from separate calls to [`Engine::sequence`] use separate blocks.
+/// handle. Handles from separate calls to [`DB::sequence`] use separate blocks.
 ///
 /// # After a restore
 /// A restored backup or a checkpoint cannot know which IDs the original has returned since. Each of its sequences
 /// therefore jumps once, to about 2<sup>61</sup> by the clock, which fits an `i64` but not a JavaScript number. The
 /// same happens after a repair or discard that may have lost its value, and after `aidb import-map` has loaded a
 /// sequence or added integer keys. If you know the highest ID that was ever returned and prefer small IDs, call `next`
-/// once, drop the handle, and put that ID into the [sequence's map](Engine::sequence).
+/// once, drop the handle, and put that ID into the [sequence's map](DB::sequence).
 ///
 /// ```
 /// # use aidb_engine as aidb;
@@ -48,12 +48,13 @@ const MARGIN: u64 = 1 << 40;
 /// assert_eq!((ids.next()?, ids.next()?), (1, 2));
 /// # Ok::<(), aidb::Error>(())
 /// ```
-pub struct Sequence<E: Env = StdEnv>(Arc<SequenceState<E>>);
+#[derive(Clone)]
+pub struct Sequence(Arc<SequenceState>);
 
-struct SequenceState<E: Env> {
+struct SequenceState {
     /// Its only row is the highest ID that has been reserved.
-    map: Map<(), u64, super::Plain, E>,
-    block: Mutex<E, IdBlock>,
+    map: Map<(), u64, super::Plain>,
+    block: Mutex<IdBlock>,
 }
 
 #[derive(Default)]
@@ -62,7 +63,7 @@ struct IdBlock {
     size: u64,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Opens the ID sequence `name`, creating it if it does not exist.
     ///
     /// It is stored as the map `name` from `()` to `u64`, which holds the highest ID that may have been returned. To
@@ -70,13 +71,13 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// Same as [`map`](Self::map).
-    pub fn sequence(&self, name: &str) -> Result<Sequence<E>> {
+    pub fn sequence(&self, name: &str) -> Result<Sequence> {
         let map = self.map(MapDef::new(name))?;
-        Ok(Sequence(Arc::new(SequenceState { map, block: Mutex::<E, _>::new(IdBlock::default()) })))
+        Ok(Sequence(Arc::new(SequenceState { map, block: Mutex::new(IdBlock::default()) })))
     }
 }
 
-impl<E: Env> Sequence<E> {
+impl Sequence {
     /// Returns the next ID. It is not part of any transaction, so a rollback does not return it.
     ///
     /// # Errors
@@ -106,7 +107,7 @@ impl<E: Env> Sequence<E> {
 
             // A rollback is recorded before it changes the value, so this has to be read second.
             let rollback = db.rollback_id()?;
-            planted!(db.env(), "sequence_ignores_rollback" => let rollback = 0);
+            planted!("sequence_ignores_rollback" => let rollback = 0);
             if rollback != 0 {
                 let handled = KeyWriter::of(&(map.raw().id(), rollback));
                 if transaction.get_in(&catalog, &rollback_key)?.as_deref() != Some(handled.as_ref()) {
@@ -122,7 +123,7 @@ impl<E: Env> Sequence<E> {
             transaction.map(map).put(&(), &(end - 1))?;
             Ok(last + 1..end)
         })?;
-        planted!(db.env(), "sequence_block_not_synced" => return Ok(ids));
+        planted!("sequence_block_not_synced" => return Ok(ids));
         db.persist(Durability::Sync).map(|()| ids)
     }
 }
@@ -136,13 +137,7 @@ fn skip_forgotten_ids(last: u64, wall_micros: u64, random: u64) -> u64 {
     }
 }
 
-impl<E: Env> Clone for Sequence<E> {
-    fn clone(&self) -> Self {
-        Sequence(Arc::clone(&self.0))
-    }
-}
-
-impl<E: Env> fmt::Debug for Sequence<E> {
+impl fmt::Debug for Sequence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Sequence").field(&self.0.map.name()).finish()
     }

@@ -5,7 +5,6 @@ use super::shape::{Shape, StoredShapes};
 use super::upgrade::MapSwitch;
 use super::{Codec, Key, KeyWriter, Plain};
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
 use crate::lsm::{
     CATALOG_KEYSPACE, DB, Keyspace, LoadTarget, OnDuplicate, ReadOnly, check_keyspace_name, is_internal_keyspace,
 };
@@ -25,7 +24,7 @@ pub struct MapFormats {
 
 impl MapFormats {
     /// Returns `None` if the keyspace is missing or untyped.
-    pub fn read<E: Env>(db: &ReadOnly<E>, name: &str) -> Result<Option<MapFormats>> {
+    pub fn read(db: &ReadOnly, name: &str) -> Result<Option<MapFormats>> {
         let (Ok(catalog), Ok(rows)) = (db.keyspace(CATALOG_KEYSPACE), db.keyspace(name)) else { return Ok(None) };
         let id = rows.keyspace_id();
         let Some(main) = MapRecord::read(&catalog, name, id)? else { return Ok(None) };
@@ -105,7 +104,7 @@ fn combined_shape(own: Shape, source: Shape) -> Result<Option<Shape>, String> {
 /// Adds encoded entries to a map, all of them or none. Nothing else may use the database meanwhile.
 pub struct MapImport<'a> {
     db: &'a DB,
-    switch: MapSwitch<'a, StdEnv>,
+    switch: MapSwitch<'a>,
     rows: LoadTarget,
     clock_skew: i64,
     existing: Option<Keyspace>,

@@ -2,7 +2,7 @@
 #![cfg(not(loom))]
 
 use crate::log::test_env::TestEnv;
-use crate::{DB, Durability, Engine, ErrorKind, Map, MapDef, Options, WatchEvent, Watcher, WriteBatch};
+use crate::{DB, Durability, ErrorKind, Map, MapDef, Options, WatchEvent, Watcher, WriteBatch};
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::{Duration, UNIX_EPOCH};
@@ -59,9 +59,9 @@ fn events_follow_the_snapshot_and_stay_within_the_range() {
 #[test]
 fn an_expiry_is_a_deletion_in_its_place_among_the_commits() {
     const SECOND: Duration = Duration::from_secs(1);
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     env.set_wall(1 << 50);
-    let db = Engine::open_in(env.clone(), "db", Options::default()).unwrap();
+    let db = DB::open_in(env.env(), "db", Options::default()).unwrap();
     let names = db.map(NAMES).unwrap();
     for key in 1..=7 {
         names.put_with_ttl(&key, "old", SECOND).unwrap();

@@ -3,9 +3,9 @@
 use super::{Codec, EventDecoder, IndexedMap, Key, KeyPrefix, KeyRange, Map, WatchEvent, prefix_range};
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::{Condvar, Env, EnvCondvar, Mutex, StdEnv};
 use crate::lsm::db_iter::Bounds;
-use crate::lsm::{ByteRange, Engine, Keyspace, Snapshot, Subscription, Value};
+use crate::lsm::{ByteRange, DB, Keyspace, Snapshot, Subscription, Value};
+use aidb_env::{Condvar, Env, Mutex};
 use std::fmt;
 use std::iter::FusedIterator;
 use std::sync::Arc;
@@ -35,26 +35,22 @@ const BURST_DELAY: Duration = Duration::from_micros(500);
 /// # Durability
 /// A change is yielded once it is readable, and as durable as its writer requested.
 #[must_use = "dropping a watcher ends the watch"]
-pub struct Watcher<K = Vec<u8>, V = Value, E: Env = StdEnv> {
+pub struct Watcher<K = Vec<u8>, V = Value> {
     subscription: Subscription,
     decoder: EventDecoder<K, V>,
-    env: E,
-    signal: Arc<Signal<E>>,
+    env: Env,
+    signal: Arc<Signal>,
     waker: Waker,
 }
 
-type Started<K, V, E> = Result<(Snapshot<E>, Watcher<K, V, E>)>;
+type Started<K, V> = Result<(Snapshot, Watcher<K, V>)>;
 
-impl<K, V, E: Env> Watcher<K, V, E> {
-    pub(super) fn start(
-        keyspace: &Keyspace<E>,
-        range: impl ByteRange,
-        decoder: EventDecoder<K, V>,
-    ) -> Started<K, V, E> {
+impl<K, V> Watcher<K, V> {
+    pub(super) fn start(keyspace: &Keyspace, range: impl ByteRange, decoder: EventDecoder<K, V>) -> Started<K, V> {
         let bounds = Bounds::from_range::<&[u8]>(&range.byte_bounds());
         let (snapshot, mut subscription) = keyspace.subscribe(bounds.clone())?.make_durable()?;
         snapshot.announce_expiries(bounds, &mut subscription)?;
-        let signal = Arc::new(Signal { is_set: Mutex::<E, _>::new(false), changed: Condvar::<E>::default() });
+        let signal = Arc::new(Signal { is_set: Mutex::new(false), changed: Condvar::default() });
         let waker = Waker::from(Arc::clone(&signal));
         Ok((snapshot, Watcher { subscription, decoder, env: keyspace.env().clone(), signal, waker }))
     }
@@ -102,7 +98,7 @@ impl<K, V, E: Env> Watcher<K, V, E> {
     }
 }
 
-impl<K, V, E: Env> Iterator for Watcher<K, V, E> {
+impl<K, V> Iterator for Watcher<K, V> {
     type Item = Result<WatchEvent<K, V>>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -110,41 +106,41 @@ impl<K, V, E: Env> Iterator for Watcher<K, V, E> {
     }
 }
 
-impl<K, V, E: Env> FusedIterator for Watcher<K, V, E> {}
+impl<K, V> FusedIterator for Watcher<K, V> {}
 
-impl<K, V, E: Env> fmt::Debug for Watcher<K, V, E> {
+impl<K, V> fmt::Debug for Watcher<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watcher").field("seq", &self.seq()).finish_non_exhaustive()
     }
 }
 
 /// # Watches
-impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> Map<K, V, C> {
     /// Returns a snapshot, and a [`Watcher`] that yields every later change to the keys in `range`.
-    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
+    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V> {
         Watcher::start(&self.raw, range.encode_bounds(), EventDecoder::typed::<C>(&self.context))
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V> {
         Watcher::start(&self.raw, prefix_range(prefix), EventDecoder::typed::<C>(&self.context))
     }
 }
 
 /// # Watches on an indexed map
-impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> IndexedMap<K, V, C> {
     /// Returns a snapshot, and a [`Watcher`] that yields every later change to the rows whose keys are in `range`.
-    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
+    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V> {
         Watcher::start(&self.raw.rows, range.encode_bounds(), EventDecoder::typed::<C>(&self.context))
     }
 
     /// Like `watch`, for the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V> {
         Watcher::start(&self.raw.rows, prefix_range(prefix), EventDecoder::typed::<C>(&self.context))
     }
 }
 
-impl<E: Env> Keyspace<E> {
+impl Keyspace {
     /// Returns a snapshot of this keyspace, and a [`Watcher`] that yields every later change to the keys in `range`.
     ///
     /// # Errors
@@ -152,37 +148,37 @@ impl<E: Env> Keyspace<E> {
     ///
     /// # Durability
     /// With [`Durability::Sync`](crate::Durability::Sync), the default, everything in the snapshot is on disk.
-    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value, E> {
+    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value> {
         Watcher::start(self, range, EventDecoder::untyped())
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value, E> {
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value> {
         self.watch(Bounds::from_prefix(prefix.as_ref()).into_range())
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Watches `range` of the default keyspace; see [`Keyspace::watch`].
-    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value, E> {
+    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value> {
         self.default_keyspace().watch(range)
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value, E> {
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value> {
         self.default_keyspace().watch_prefix(prefix)
     }
 }
 
 /// Wakes a blocked watcher.
-struct Signal<E: Env> {
-    is_set: Mutex<E, bool>,
-    changed: Condvar<E>,
+struct Signal {
+    is_set: Mutex<bool>,
+    changed: Condvar,
 }
 
-impl<E: Env> Signal<E> {
+impl Signal {
     /// Waits for a wakeup, which may be spurious, and subtracts the elapsed time from `timeout`.
-    fn wait(&self, env: &E, timeout: &mut Option<Duration>) {
+    fn wait(&self, env: &Env, timeout: &mut Option<Duration>) {
         let mut is_set = self.is_set.lock();
         match timeout {
             _ if *is_set => {}
@@ -197,7 +193,7 @@ impl<E: Env> Signal<E> {
     }
 }
 
-impl<E: Env> Wake for Signal<E> {
+impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         *self.is_set.lock() = true;
         self.changed.notify_one();

@@ -33,7 +33,7 @@ pub use model::module_settings;
 pub use model::refusals;
 pub use model::request_memory;
 pub use model::{eviction, format, glob, limits, long_double, number, slot};
-pub use planted::{FOLLOW_PLANTED_BUGS, HANDLER_PLANTED_BUGS, HAS_HANDLER_BUGS, PLANTED_BUGS, STEP_PLANTED_BUGS};
+pub use planted::{FOLLOW_PLANTED_BUGS, HANDLER_PLANTED_BUGS, PLANTED_BUGS, STEP_PLANTED_BUGS};
 pub use store::{EngineStore, MemoryStore, Store};
 pub use transfer::replay::Replayer;
 pub use transfer::{append_only, dump, replica};
@@ -43,7 +43,6 @@ pub use types::{bloom, hyperloglog, list, member_table, modules, stream, string,
 
 use crate::resp::Encoder;
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use registry::{Registry, Spec};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
@@ -99,12 +98,12 @@ pub fn find_command(args: &[&[u8]]) -> Option<(CommandFn, &'static Spec)> {
     Some((command.run, command))
 }
 
-impl<E: Env> Databases<E> {
+impl Databases {
     /// Opens `count` databases over `store`. Further databases in the store are kept, but are not accessible.
     ///
     /// # Errors
     /// Fails on a storage error or unrecognized data.
-    pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
+    pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases> {
         let databases = Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)?;
         databases.mark_features()?;
         Ok(databases)
@@ -119,7 +118,7 @@ impl<E: Env> Databases<E> {
         count: usize,
         common: Arc<db::Common>,
         slots: Range<u16>,
-    ) -> Result<Databases<E>> {
+    ) -> Result<Databases> {
         Databases::open_with(types::upkeep_of, store, count, common, slots)
     }
 }

@@ -52,9 +52,6 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_xdelex_ignores_unread", "XDELEX ACKED deletes an entry that a group has not read"),
 ];
 
-/// Whether this build has the [`HANDLER_PLANTED_BUGS`].
-pub const HAS_HANDLER_BUGS: bool = cfg!(any(test, debug_assertions));
-
 /// Like [`HANDLER_PLANTED_BUGS`], for commands that write in steps. Simulator scenarios detect them.
 pub const STEP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_step_in_live_set", "a large removal writes its steps to the sorted set that readers see"),

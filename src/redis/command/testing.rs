@@ -7,8 +7,9 @@ use crate::command::{COMMANDS, CommandFn};
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::key::ValueKind;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Mutex, StdEnv};
 use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_env::Mutex;
+use aidb_env::testing::plant;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -25,7 +26,7 @@ pub(super) fn called(args: &[&[u8]]) -> Result<&'static Registered<CommandFn>, V
 }
 
 /// Executes a valid request that the batch has planned.
-pub(super) fn execute(batch: &mut Batch<'_, StdEnv>, db: usize, args: &[&[u8]], out: &mut Encoder) -> Executed {
+pub(super) fn execute(batch: &mut Batch<'_>, db: usize, args: &[&[u8]], out: &mut Encoder) -> Executed {
     let command = called(args).expect("valid");
     batch.execute(db, command.run, command, args, out)
 }
@@ -41,7 +42,7 @@ impl Plan {
     }
 }
 
-impl Databases<StdEnv> {
+impl Databases {
     /// Runs a valid request in its own batch. Returns the reply.
     pub(super) fn reply_to(&self, context: Context, db: usize, protocol: Protocol, args: &[&[u8]]) -> Vec<u8> {
         let mut plan = Plan::new();
@@ -68,28 +69,24 @@ pub(super) struct Cost {
     pub(super) bytes: u64,
 }
 
-/// An in-memory store that counts accesses, and can inject read errors, write errors and a planted bug.
+/// An in-memory store that counts accesses, and can inject read and write errors.
 #[derive(Default)]
 pub(super) struct TestStore {
     memory: MemoryStore,
-    cost: Mutex<StdEnv, Cost>,
+    cost: Mutex<Cost>,
     is_persistent: bool,
-    bug: &'static str,
-    /// Overrides the step size and the sorted run size; 0 keeps the defaults.
-    pub(super) step_bytes: AtomicU64,
     /// The most operations in one write, not counting point deletes, which the engine can attach in bulk.
     pub(super) inserts_max: AtomicU64,
     pub(super) refuses: AtomicBool,
-    /// Makes JSON documents and Bloom filters count as a format that the previous release lacks.
-    pub(super) has_future_format: AtomicBool,
     /// Makes the nth read from now fail, counting from 1; 0 disables this.
     pub(super) fails: AtomicU64,
 }
 
 impl TestStore {
-    /// Creates a store that claims to be persistent. `bug` is the planted bug to enable, or empty for none.
+    /// Creates a store that claims to be persistent. It also plants `bug`, or none if that is empty.
     pub(super) fn as_on_disk(bug: &'static str) -> Arc<TestStore> {
-        Arc::new(TestStore { is_persistent: true, bug, ..TestStore::default() })
+        plant(bug);
+        Arc::new(TestStore { is_persistent: true, ..TestStore::default() })
     }
 
     /// Returns the cost since the last call.
@@ -161,25 +158,12 @@ impl Store for TestStore {
     fn persistent(&self) -> bool {
         self.is_persistent
     }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        match (name, self.step_bytes.load(Ordering::Relaxed)) {
-            ("cmd.step_bytes" | "cmd.sort_run_bytes" | "cmd.batched_result_bytes", bytes @ 1..) => bytes,
-            ("cmd.step_operations", 1..) => 16,
-            (super::db::FUTURE_FORMAT, _) => self.has_future_format.load(Ordering::Relaxed).into(),
-            _ => usual,
-        }
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.bug == name
-    }
 }
 
 /// A client that measures the cost of each request.
 pub(super) struct Counted {
     pub(super) store: Arc<TestStore>,
-    pub(super) databases: Databases<StdEnv>,
+    pub(super) databases: Databases,
     pub(super) context: Context,
 }
 

@@ -9,8 +9,8 @@ use crate::command::store::{EngineStore, MemoryStore, Store};
 use crate::command::testing::{TestStore, called, execute, split};
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::test_scale::scaled;
-use aidb_engine::env::StdEnv;
-use aidb_engine::lsm::{Engine, Options};
+use aidb_engine::lsm::{DB, Options};
+use aidb_env::Env;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -52,25 +52,25 @@ const DATABASES: usize = 16;
 
 /// A test client with a manually advanced clock.
 struct Client {
-    databases: Databases<StdEnv>,
+    databases: Databases,
     plan: Plan,
     db: usize,
     context: Context,
 }
 
 fn memory() -> Client {
-    Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
+    Client::new(Arc::new(MemoryStore::new().in_place()))
 }
 
 fn engine(dir: &tempfile::TempDir) -> Client {
     let options = Options { memtable_bytes: 64 << 10, block_cache_bytes: 64 << 10, ..Options::default() };
-    let engine = Engine::open_in(StdEnv, dir.path(), options).expect("a fresh directory");
+    let engine = DB::open_in(Env::current(), dir.path(), options).expect("a fresh directory");
     Client::new(Arc::new(EngineStore::with_cache(engine)))
 }
 
 /// Opens an engine with default options and no record cache.
 fn plain_engine(dir: &tempfile::TempDir) -> Arc<dyn Store> {
-    Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).expect("a fresh directory")))
+    Arc::new(EngineStore::new(DB::open_in(Env::current(), dir.path(), Options::default()).expect("a fresh directory")))
 }
 
 /// Returns `front` followed by `count` copies of `item`, with `#` replaced by each copy's index.
@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Executes a valid request in database 0, and leaves its batch open.
-    fn begin(&mut self, request: &str) -> (Batch<'_, StdEnv>, Executed) {
+    fn begin(&mut self, request: &str) -> (Batch<'_>, Executed) {
         let args = split(request);
         let mut batch = self.databases.begin(self.plan.only(&[&args]), self.context);
         let executed = execute(&mut batch, 0, &args, &mut Encoder::new(Protocol::Resp2));
@@ -775,8 +775,7 @@ fn a_failed_commit_changes_nothing_and_retracts_its_replies() {
 
 #[test]
 fn sessions_on_many_threads_lose_no_update() {
-    let databases =
-        Databases::<StdEnv>::open(TestStore::as_on_disk(""), DATABASES).expect("the in-memory store does not fail");
+    let databases = Databases::open(TestStore::as_on_disk(""), DATABASES).expect("the in-memory store does not fail");
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
             let databases = &databases;

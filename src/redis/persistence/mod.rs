@@ -1,6 +1,6 @@
 //! Reads and writes Redis persistence files: snapshots (RDB) and command logs (AOF).
 //!
-//! This layer sits below `command` and consists only of codecs over bytes and the [`Env`](aidb_engine::env::Env) trait. It
+//! This layer sits below `command` and consists only of codecs over bytes and the [`Env`](aidb_env::Env) trait. It
 //! streams file contents to a database without knowing how the server stores its data.
 //!
 //! A file is loaded completely or not at all. Errors name the file and the offset.

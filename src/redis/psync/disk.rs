@@ -29,9 +29,9 @@
 use super::{History, ReplicationId};
 use aidb_engine::base::coding::{get_u64, put_u64};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::log::format::FrameKind;
 use aidb_engine::log::{Append, Frame, Log, LogOptions, Lsn};
+use aidb_env::{Env, hooks};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
@@ -51,8 +51,8 @@ const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 const INDEX_STEP_BYTES: u64 = 256 << 10;
 
 /// Stores the replication stream in an on-disk log for partial resyncs.
-pub struct DiskBacklog<E: Env> {
-    log: Log<E>,
+pub struct DiskBacklog {
+    log: Log,
     dir: PathBuf,
     frames: FrameIndex,
     bytes_max: u64,
@@ -157,13 +157,13 @@ fn no_space(reason: &str) -> Error {
 
 /// Returns the space budget for a backlog in `dir` that currently uses `used_bytes`. It is unlimited if the file system
 /// does not report free space.
-fn space_budget<E: Env>(env: &E, dir: &Path, used_bytes: u64) -> u64 {
+fn space_budget(env: &Env, dir: &Path, used_bytes: u64) -> u64 {
     env.disk().free_space(dir).map_or(u64::MAX, |free| free.saturating_add(used_bytes) / SPACE_DIVISOR)
 }
 
 /// Removes the backlog's files, newest segment first, so that the next open cannot find bytes that contradict the
 /// dataset.
-pub(crate) fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
+pub(crate) fn remove_files(env: &Env, dir: &Path) -> Result<()> {
     let disk = env.disk();
     let io_error = |error| Error::io("remove the files of", dir, error);
     for entry in disk.list(dir).map_err(io_error)?.iter().rev() {
@@ -173,14 +173,14 @@ pub(crate) fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-impl<E: Env> DiskBacklog<E> {
+impl DiskBacklog {
     /// Opens or creates the backlog in `dir`. The caller must hold a lock on a parent directory. `options` supplies the
     /// encryption keys.
     ///
     /// # Errors
     /// Fails on an I/O error or corruption, and then deletes the backlog's files. Returns [`ErrorKind::NoSpace`] if no
     /// backlog exists yet and either `bytes_max` is 0 or the disk is nearly full.
-    pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
+    pub fn open(env: Env, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
         let budget = space_budget(&env, dir, 0);
         let lacks_room = bytes_max == 0 || budget < INITIAL_SEGMENTS * SEGMENT_BYTES_TIGHT;
@@ -189,10 +189,10 @@ impl<E: Env> DiskBacklog<E> {
         }
 
         let target_bytes = (budget.min(bytes_max) / INITIAL_SEGMENTS).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
-        let segment_bytes = env.limit("repl_segment_bytes", 1 << target_bytes.ilog2()).max(SEGMENT_BYTES_MIN);
+        let segment_bytes = hooks::limit("repl_segment_bytes", 1 << target_bytes.ilog2()).max(SEGMENT_BYTES_MIN);
         let options = LogOptions { segment_bytes, spare_segments: 0, ..options };
         let mut frames = FrameIndex {
-            index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES),
+            index_step_bytes: hooks::limit("repl_index_step_bytes", INDEX_STEP_BYTES),
             ..FrameIndex::default()
         };
         let no_frames = frames.clone();
@@ -366,7 +366,7 @@ impl<E: Env> DiskBacklog<E> {
     }
 
     /// Returns a reader that starts after `offset`, or `None` if that is outside the backlog.
-    pub(super) fn reader(&self, offset: u64) -> Option<DiskReader<E>> {
+    pub(super) fn reader(&self, offset: u64) -> Option<DiskReader> {
         if offset < self.frames.start || offset > self.frames.end {
             return None;
         }
@@ -380,7 +380,7 @@ impl<E: Env> DiskBacklog<E> {
     }
 
     /// Returns a function that syncs everything appended so far, without blocking appends.
-    pub(super) fn syncer(&self) -> impl FnOnce() -> Result<()> + use<E> {
+    pub(super) fn syncer(&self) -> impl FnOnce() -> Result<()> + use<> {
         let log = self.log.clone();
         let end = self.log.end();
         move || log.sync_to(end)
@@ -388,13 +388,13 @@ impl<E: Env> DiskBacklog<E> {
 }
 
 /// Reads the backlog concurrently with appends.
-pub(super) struct DiskReader<E: Env> {
-    log: Log<E>,
+pub(super) struct DiskReader {
+    log: Log,
     from: Lsn,
     frames: FrameIndex,
 }
 
-impl<E: Env> DiskReader<E> {
+impl DiskReader {
     /// Copies the bytes between `offset` and `to` into `out`, stopping once it holds at least `bytes_max`. Returns the
     /// offset reached.
     ///
@@ -430,15 +430,14 @@ impl<E: Env> DiskReader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     const ID: ReplicationId = ReplicationId([1; 20]);
 
-    fn open(dir: &Path) -> DiskBacklog<StdEnv> {
-        DiskBacklog::open(StdEnv, dir, 1 << 30, LogOptions::default()).unwrap()
+    fn open(dir: &Path) -> DiskBacklog {
+        DiskBacklog::open(Env::current(), dir, 1 << 30, LogOptions::default()).unwrap()
     }
 
-    fn read(backlog: &DiskBacklog<StdEnv>, from: u64) -> Option<String> {
+    fn read(backlog: &DiskBacklog, from: u64) -> Option<String> {
         let reader = backlog.reader(from)?;
         let mut out = Vec::new();
         let end = reader.read(from, backlog.frames.end, usize::MAX, &mut out).unwrap();
@@ -473,7 +472,7 @@ mod tests {
         for (key, offset) in [(1, 10), (2, 13)] {
             let keys = aidb_engine::KeyRing::new(key, [(key, [key as u8; 32])]).ok();
             let options = LogOptions { keys, ..LogOptions::default() };
-            let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
+            let mut backlog = DiskBacklog::open(Env::current(), dir.path(), 1 << 30, options).unwrap();
             backlog.resume_at(offset).unwrap();
             backlog.append(ID, offset, b"SET").unwrap();
             assert_eq!((backlog.start(), read(&backlog, offset).as_deref()), (offset, Some("SET")));
@@ -486,7 +485,7 @@ mod tests {
         for (key, offset) in [(0, 10), (1, 13), (2, 16)] {
             let keys = aidb_engine::KeyRing::new(key, [(1, [1; 32]), (2, [2; 32])]).ok();
             let options = LogOptions { keys, ..LogOptions::default() };
-            let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
+            let mut backlog = DiskBacklog::open(Env::current(), dir.path(), 1 << 30, options).unwrap();
             backlog.resume_at(offset).unwrap();
             assert_eq!(backlog.start(), 10.max(offset - 3));
 
@@ -536,7 +535,7 @@ mod tests {
         backlog.append(ID, 0x0102, b"PING").unwrap();
         drop(backlog);
         let mut payloads = Vec::new();
-        let opened = Log::open(StdEnv, dir.path(), LogOptions::default(), &mut |frame| {
+        let opened = Log::open(Env::current(), dir.path(), LogOptions::default(), &mut |frame| {
             payloads.push((frame.kind, frame.payload.to_vec()));
             Ok(())
         });

@@ -33,8 +33,8 @@ use super::framing::{StreamCommand, put_commands};
 use super::{History, ReplicationId, StreamPosition};
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Mutex};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -43,22 +43,20 @@ use std::sync::{Arc, OnceLock};
 const DEFAULT_BACKLOG_BYTES: u64 = 1 << 20;
 
 type WakeFn = Box<dyn Fn() + Send + Sync>;
-type OpenBacklogFn<E> = Box<dyn Fn() -> Result<DiskBacklog<E>> + Send + Sync>;
-type IsPlantedFn = Box<dyn Fn(&'static str) -> bool + Send + Sync>;
+type OpenBacklogFn = Box<dyn Fn() -> Result<DiskBacklog> + Send + Sync>;
 
 /// The replication stream, with one writer at a time and an independent reader for each replica.
-pub struct Stream<E: Env> {
+pub struct Stream {
     is_on: AtomicBool,
     /// The offset up to which commands have been written to the store.
     written: AtomicU64,
     /// Whether any reader is waiting for new bytes.
     has_waiting_reader: AtomicBool,
-    inner: Mutex<E, Inner>,
+    inner: Mutex<Inner>,
     /// Signalled when a turn ends.
-    turn_ended: Condvar<E>,
+    turn_ended: Condvar,
     wake: OnceLock<WakeFn>,
-    planted: IsPlantedFn,
-    disk: Mutex<E, DiskState<E>>,
+    disk: Mutex<DiskState>,
     /// The on-disk backlog's start offset, or `u64::MAX` if there is none.
     disk_start: AtomicU64,
     /// Set if the last write failed in the store. The next write then reaches the on-disk backlog only when it commits.
@@ -66,14 +64,14 @@ pub struct Stream<E: Env> {
 }
 
 /// The on-disk backlog, which may only be modified while holding the turn.
-struct DiskState<E: Env> {
-    open: Option<OpenBacklogFn<E>>,
-    backlog: Option<DiskBacklog<E>>,
+struct DiskState {
+    open: Option<OpenBacklogFn>,
+    backlog: Option<DiskBacklog>,
     /// The backlog outgrows its size for readers that lag by no more than this.
     lag_bytes_max: u64,
 }
 
-impl<E: Env> DiskState<E> {
+impl DiskState {
     /// Deletes the backlog. If it ran out of space, it may be recreated later.
     fn disable(&mut self, error: &Error) {
         logging::warn!(%error, "disabling the on-disk backlog; disconnected replicas may need a full resync"
@@ -126,15 +124,15 @@ pub struct StreamReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutOff;
 
-impl<E: Env> fmt::Debug for Stream<E> {
+impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stream").field("is_on", &self.is_on).field("written", &self.written).finish_non_exhaustive()
     }
 }
 
-impl<E: Env> Stream<E> {
-    /// Creates a disabled stream. `planted` reports whether a given planted bug is enabled.
-    pub fn new(planted: impl Fn(&'static str) -> bool + Send + Sync + 'static) -> Stream<E> {
+impl Default for Stream {
+    /// Creates a disabled stream.
+    fn default() -> Stream {
         let inner = Inner {
             is_turn_held: false,
             history: History::new(ReplicationId([0; 20])),
@@ -154,24 +152,19 @@ impl<E: Env> Stream<E> {
             is_on: AtomicBool::new(false),
             written: AtomicU64::new(0),
             has_waiting_reader: AtomicBool::new(false),
-            inner: Mutex::<E, _>::new(inner),
-            turn_ended: Condvar::<E>::default(),
+            inner: Mutex::new(inner),
+            turn_ended: Condvar::default(),
             wake: OnceLock::new(),
-            planted: Box::new(planted),
-            disk: Mutex::<E, _>::new(DiskState { open: None, backlog: None, lag_bytes_max: 0 }),
+            disk: Mutex::new(DiskState { open: None, backlog: None, lag_bytes_max: 0 }),
             disk_start: AtomicU64::new(u64::MAX),
             has_failed_write: AtomicBool::new(false),
         }
     }
+}
 
-    /// Returns whether the planted bug `name` is enabled.
-    #[inline(always)]
-    fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && (self.planted)(name)
-    }
-
+impl Stream {
     /// Enables the on-disk backlog. The next [`prepare`](Self::prepare) calls `open` to open it.
-    pub fn keep_on_disk(&self, open: impl Fn() -> Result<DiskBacklog<E>> + Send + Sync + 'static) {
+    pub fn keep_on_disk(&self, open: impl Fn() -> Result<DiskBacklog> + Send + Sync + 'static) {
         self.disk.lock().open = Some(Box::new(open));
     }
 
@@ -196,7 +189,7 @@ impl<E: Env> Stream<E> {
     }
 
     /// Applies a change to the on-disk backlog, if any. On failure it is dropped, and replicas are served from memory.
-    fn update_disk(&self, disk: &mut DiskState<E>, change: impl FnOnce(&mut DiskBacklog<E>) -> Result<()>) {
+    fn update_disk(&self, disk: &mut DiskState, change: impl FnOnce(&mut DiskBacklog) -> Result<()>) {
         let Some(backlog) = &mut disk.backlog else { return };
         backlog.retain_from(self.slowest_reader_within(disk.lag_bytes_max));
         let start = match change(backlog) {
@@ -386,7 +379,7 @@ impl<E: Env> Stream<E> {
     }
 
     /// Blocks until no other thread is writing, and excludes other writers until the turn ends.
-    pub fn turn(&self) -> Turn<'_, E> {
+    pub fn turn(&self) -> Turn<'_> {
         let mut inner = self.inner.lock();
         while inner.is_turn_held {
             self.turn_ended.wait(&mut inner);
@@ -397,7 +390,7 @@ impl<E: Env> Stream<E> {
 
     /// Attempts a partial resync for a replica at `offset` in stream `id`. Returns the current ID and a reader, or
     /// `None` if a full resync is needed.
-    pub fn resume(self: &Arc<Self>, id: ReplicationId, offset: u64) -> Option<(ReplicationId, Reader<E>)> {
+    pub fn resume(self: &Arc<Self>, id: ReplicationId, offset: u64) -> Option<(ReplicationId, Reader)> {
         let mut inner = self.inner.lock();
         let start = inner.backlog.start().min(self.disk_start.load(Ordering::Acquire));
         let has_bytes = (start..=inner.position.offset).contains(&offset);
@@ -408,7 +401,7 @@ impl<E: Env> Stream<E> {
         Some((current, self.add_reader(&mut inner, offset)))
     }
 
-    fn add_reader(self: &Arc<Self>, inner: &mut Inner, offset: u64) -> Reader<E> {
+    fn add_reader(self: &Arc<Self>, inner: &mut Inner, offset: u64) -> Reader {
         let reader_id = inner.next_reader;
         inner.next_reader += 1;
         inner.readers.insert(reader_id, offset);
@@ -460,15 +453,15 @@ impl Inner {
 }
 
 /// Exclusive write access to a [`Stream`]. Dropping it without calling [`commit`](Self::commit) rolls back its append.
-pub struct Turn<'s, E: Env> {
-    stream: &'s Stream<E>,
+pub struct Turn<'s> {
+    stream: &'s Stream,
     /// The selected database and position before the append, and the position after it.
     pending_append: Option<(Option<u32>, StreamPosition, StreamPosition)>,
     /// Bytes whose write to the on-disk backlog is deferred until the commit.
     deferred: Vec<u8>,
 }
 
-impl<E: Env> Turn<'_, E> {
+impl Turn<'_> {
     /// Appends commands and returns the resulting position, which must be stored atomically with the data.
     ///
     /// # Panics
@@ -523,7 +516,7 @@ impl<E: Env> Turn<'_, E> {
             inner = self.stream.inner.lock();
         }
 
-        planted!(self.stream, "repl_shown_early" => {
+        planted!("repl_shown_early" => {
             inner.position = next;
             drop(inner);
             self.stream.wake_readers();
@@ -551,7 +544,7 @@ impl<E: Env> Turn<'_, E> {
     }
 
     /// Adds a reader for a replica whose snapshot is taken during this turn.
-    pub fn reader(&self, stream: &Arc<Stream<E>>) -> Reader<E> {
+    pub fn reader(&self, stream: &Arc<Stream>) -> Reader {
         let mut inner = self.stream.inner.lock();
         // Replicas that ignore the snapshot's selected database expect the next command to select one.
         if self.pending_append.is_none() {
@@ -572,7 +565,7 @@ impl<E: Env> Turn<'_, E> {
         let mut inner = self.stream.inner.lock();
         inner.position = next;
         inner.trim(self.stream.has_disk());
-        planted!(self.stream, "repl_cut_under_feed" => if !self.stream.has_disk() {
+        planted!("repl_cut_under_feed" => if !self.stream.has_disk() {
             let offset = inner.backlog.end().saturating_sub(inner.backlog_bytes).max(inner.backlog.start());
             inner.drop_before(offset);
         });
@@ -582,7 +575,7 @@ impl<E: Env> Turn<'_, E> {
     }
 }
 
-impl<E: Env> Drop for Turn<'_, E> {
+impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut inner = self.stream.inner.lock();
         if let Some((selected, position, _)) = self.pending_append.take() {
@@ -603,12 +596,12 @@ impl<E: Env> Drop for Turn<'_, E> {
 }
 
 /// Reads the stream for one replica.
-pub struct Reader<E: Env> {
-    stream: Arc<Stream<E>>,
+pub struct Reader {
+    stream: Arc<Stream>,
     reader_id: u64,
 }
 
-impl<E: Env> Reader<E> {
+impl Reader {
     /// Appends new bytes to `out` until it holds at least `bytes_max`, and returns whether there were any. If not, the
     /// [`Stream::on_append`] callback fires as soon as more arrive.
     ///
@@ -655,7 +648,7 @@ impl<E: Env> Reader<E> {
 
     /// Returns a function that reports whether this reader is still attached. Once it is not, its offsets are
     /// meaningless.
-    pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
+    pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<> {
         let stream = self.stream.clone();
         let reader_id = self.reader_id;
         move || stream.inner.lock().readers.contains_key(&reader_id)
@@ -667,7 +660,7 @@ impl<E: Env> Reader<E> {
     }
 }
 
-impl<E: Env> Drop for Reader<E> {
+impl Drop for Reader {
     fn drop(&mut self) {
         self.stream.inner.lock().readers.remove(&self.reader_id);
     }
@@ -676,17 +669,17 @@ impl<E: Env> Drop for Reader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
     use aidb_engine::log::LogOptions;
     use aidb_engine::log::test_env::TestEnv;
+    use aidb_env::testing::plant;
 
-    fn in_memory_stream() -> Arc<Stream<StdEnv>> {
-        let stream = Arc::new(Stream::new(|_| false));
+    fn in_memory_stream() -> Arc<Stream> {
+        let stream = Arc::new(Stream::default());
         stream.begin(History::new(ReplicationId([1; 20])), StreamPosition { offset: 10, database: 0 });
         stream
     }
 
-    fn write<E: Env>(stream: &Stream<E>, bytes: &[u8]) {
+    fn write(stream: &Stream, bytes: &[u8]) {
         let mut turn = stream.turn();
         turn.append_bytes(bytes);
         turn.commit();
@@ -713,7 +706,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "only bytes whose data is written")]
     fn planted_bug_shows_unwritten_data() {
-        let stream = Arc::new(Stream::<StdEnv>::new(|bug| bug == "repl_shown_early"));
+        plant("repl_shown_early");
+        let stream = Arc::new(Stream::default());
         stream.begin(History::new(ReplicationId([1; 20])), StreamPosition { offset: 10, database: 0 });
         let (_, mut reader) = stream.resume(ReplicationId([1; 20]), 10).unwrap();
         let mut turn = stream.turn();
@@ -762,17 +756,17 @@ mod tests {
     const ID: ReplicationId = ReplicationId([1; 20]);
 
     /// Simulates a server starting with its dataset at `offset` and an on-disk backlog in `env`.
-    fn start_with_disk(env: &TestEnv, offset: u64) -> Arc<Stream<TestEnv>> {
-        let stream = Arc::new(Stream::new(|_| false));
+    fn start_with_disk(env: &TestEnv, offset: u64) -> Arc<Stream> {
+        let stream = Arc::new(Stream::default());
         let env = env.clone();
-        stream.keep_on_disk(move || DiskBacklog::open(env.clone(), "backlog".as_ref(), 1 << 20, LogOptions::default()));
+        stream.keep_on_disk(move || DiskBacklog::open(env.env(), "backlog".as_ref(), 1 << 20, LogOptions::default()));
         stream.prepare(offset, Some(&History::new(ID)));
         stream.begin(History::new(ID), StreamPosition { offset, database: 0 });
         stream
     }
 
     /// Returns the bytes sent to a replica that resumes at offset 10, or `None` if it needs a full resync.
-    fn resync_bytes(stream: &Arc<Stream<TestEnv>>) -> Option<String> {
+    fn resync_bytes(stream: &Arc<Stream>) -> Option<String> {
         let mut reader = stream.resume(ID, 10)?.1;
         let mut bytes = Vec::new();
         while reader.read(&mut bytes, 99).unwrap() {}
@@ -783,7 +777,7 @@ mod tests {
     /// the following write, which the store had rejected.
     #[test]
     fn replicas_never_receive_rejected_writes() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let stream = start_with_disk(&env, 10);
         write(&stream, b"SET");
         stream.turn().append_bytes(b"unknown");
@@ -795,7 +789,7 @@ mod tests {
     #[test]
     fn the_backlog_outgrows_its_size_only_for_a_reader_within_the_lag_limit() {
         const MIB: u64 = 1 << 20;
-        let stream = start_with_disk(&TestEnv::below(), 10);
+        let stream = start_with_disk(&TestEnv::default(), 10);
         stream.set_disk_lag_limit(3 * MIB);
         let reader = stream.resume(ID, 10).unwrap().1;
         for written in 1..=4 {
@@ -811,7 +805,7 @@ mod tests {
     #[test]
     fn a_reader_within_the_memory_lag_limit_does_not_need_the_disk() {
         const MIB: u64 = 1 << 20;
-        let stream = start_with_disk(&TestEnv::below(), 10);
+        let stream = start_with_disk(&TestEnv::default(), 10);
         stream.set_memory_lag_limit(3 * MIB);
         let reader = stream.resume(ID, 10).unwrap().1;
         for written in 1..=4 {
@@ -824,7 +818,7 @@ mod tests {
 
     #[test]
     fn next_write_reuses_rolled_back_offsets() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let stream = start_with_disk(&env, 10);
         let mut turn = stream.turn();
         turn.append_bytes(b"refused");
@@ -838,7 +832,7 @@ mod tests {
 
     #[test]
     fn a_backlog_that_cannot_roll_back_is_removed() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let stream = start_with_disk(&env, 10);
         let mut turn = stream.turn();
         turn.append_bytes(b"refused");
@@ -851,7 +845,7 @@ mod tests {
 
     #[test]
     fn disk_backlog_shrinks_when_space_is_low() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let stream = start_with_disk(&env, 10);
         let (_, reader) = stream.resume(ID, 10).unwrap();
         let retained = || stream.written() - stream.report().backlog_start;

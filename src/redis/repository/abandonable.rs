@@ -9,7 +9,7 @@
 
 use aidb_engine::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_env::{Condvar, Env, Mutex};
 use std::any::Any;
 use std::fmt;
 use std::ops::Range;
@@ -22,8 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// A storage whose requests fail once `is_abandoned` returns true.
-pub(super) struct Abandonable<E: Env> {
-    pub(super) env: E,
+pub(super) struct Abandonable {
+    pub(super) env: Env,
     pub(super) storage: Arc<dyn ArchiveStorage>,
     pub(super) is_abandoned: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -41,17 +41,17 @@ enum Message {
 }
 
 /// A request in progress.
-struct Call<E: Env> {
+struct Call {
     source_bytes: u64,
-    message: Mutex<E, Message>,
-    changed: Condvar<E>,
+    message: Mutex<Message>,
+    changed: Condvar,
 }
 
 fn abandoned() -> Error {
     Error::timed_out("the request to the backup target was abandoned")
 }
 
-impl<E: Env> ObjectSource for Call<E> {
+impl ObjectSource for Call {
     fn bytes(&self) -> u64 {
         self.source_bytes
     }
@@ -76,7 +76,7 @@ impl<E: Env> ObjectSource for Call<E> {
     }
 }
 
-impl<E: Env> Abandonable<E> {
+impl Abandonable {
     fn call<T: Send + 'static>(
         &self,
         key: &str,
@@ -92,8 +92,8 @@ impl<E: Env> Abandonable<E> {
         if (self.is_abandoned)() {
             return Err(abandoned());
         }
-        let message = Mutex::<E, _>::new(Message::None);
-        let call = Arc::new(Call::<E> { source_bytes: source.bytes(), message, changed: Condvar::<E>::default() });
+        let message = Mutex::new(Message::None);
+        let call = Arc::new(Call { source_bytes: source.bytes(), message, changed: Condvar::default() });
         let storage = self.storage.clone();
         let shared = call.clone();
         let work = move || {
@@ -125,7 +125,7 @@ impl<E: Env> Abandonable<E> {
 
 const NO_CONTENT: &[u8] = &[];
 
-impl<E: Env> ArchiveStorage for Abandonable<E> {
+impl ArchiveStorage for Abandonable {
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
         self.call(key, source, |storage, key, source| storage.put_new(key, source))
     }
@@ -147,7 +147,7 @@ impl<E: Env> ArchiveStorage for Abandonable<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Abandonable<E> {
+impl fmt::Debug for Abandonable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.storage.fmt(f)
     }
@@ -157,7 +157,6 @@ impl<E: Env> fmt::Debug for Abandonable<E> {
 mod tests {
     use super::*;
     use aidb_engine::aof::archive::location;
-    use aidb_engine::env::StdEnv;
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
     use std::sync::mpsc;
 
@@ -165,8 +164,8 @@ mod tests {
     fn a_hanging_upload_is_abandoned() {
         static HANGS: AtomicBool = AtomicBool::new(false);
         let dir = tempfile::tempdir().unwrap();
-        let storage = location::connect(StdEnv, dir.path().to_str().unwrap(), || false).unwrap();
-        let target = Abandonable { env: StdEnv, storage, is_abandoned: Box::new(|| HANGS.load(SeqCst)) };
+        let storage = location::connect(Env::current(), dir.path().to_str().unwrap(), || false).unwrap();
+        let target = Abandonable { env: Env::current(), storage, is_abandoned: Box::new(|| HANGS.load(SeqCst)) };
         for repeats in [1, 1000, 1_000_000] {
             let content = b"abc".repeat(repeats);
             let key = format!("pieces/{repeats}");

@@ -7,7 +7,6 @@
 use super::format::{BackupManifest, DAMAGED, Fingerprint, PieceId, StoredPiece, WRITER};
 use super::{Repository, is_lost};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An entry in the backup catalog.
@@ -57,7 +56,7 @@ impl Inventory {
     }
 }
 
-impl<E: Env> Repository<E> {
+impl Repository {
     pub(super) fn inventory(&self) -> Result<Inventory> {
         let pieces = self.pieces()?;
         let mut usable = BTreeMap::<_, Vec<_>>::new();

@@ -19,11 +19,11 @@ use crate::command::dump::{RemoteKeys, save_to_sink};
 use aidb_engine::aof::archive::PutOutcome;
 use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
 use aidb_engine::log::sealed::format::seal;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
 use aidb_engine::lsm::ops::pinned::{PinnedFile, PinnedFiles};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{OpenMode, hooks};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 const PIECE_KIB: u64 = 8 << 10;
 
 /// The point-in-time data to back up.
-pub struct BackupSource<'s, E: Env> {
+pub struct BackupSource<'s> {
     /// Identifies the server or cluster.
     pub origin: u64,
     /// The snapshot time, in milliseconds since 1970.
@@ -41,7 +41,7 @@ pub struct BackupSource<'s, E: Env> {
     /// Snapshots of the local keys and function libraries.
     pub snapshots: Vec<DatabaseSnapshot>,
     /// The engine behind the snapshots; `None` for an in-memory server.
-    pub engine: Option<&'s Engine<E>>,
+    pub engine: Option<&'s DB>,
     /// Keys stored on other nodes.
     pub remote: Vec<Box<dyn RemoteKeys + Send>>,
     /// The users, in ACL file format.
@@ -72,8 +72,8 @@ pub struct CreatedBackup {
 }
 
 /// The state of one backup attempt.
-struct Upload<E: Env> {
-    repository: Repository<E>,
+struct Upload {
+    repository: Repository,
     is_cancelled: Box<dyn Fn() -> bool>,
     guard: ExportGuard,
     piece_bytes: usize,
@@ -90,7 +90,7 @@ struct Upload<E: Env> {
 /// Existing pieces that a new backup may reuse, keyed by file name and piece index.
 type SharedPieces = BTreeMap<(String, usize), StoredPiece>;
 
-impl<E: Env> Repository<E> {
+impl Repository {
     /// Creates a backup of `source`.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl<E: Env> Repository<E> {
     ///
     /// # Durability
     /// The backup survives a power loss once this returns. An earlier crash leaves it either complete or absent.
-    pub fn create(&self, source: BackupSource<'_, E>, context: BackupContext) -> Result<CreatedBackup> {
+    pub fn create(&self, source: BackupSource<'_>, context: BackupContext) -> Result<CreatedBackup> {
         // Requests can be abandoned for as long as this holds `source`.
         let mut target = self.clone();
         if let Some(is_abandoned) = context.is_abandoned {
@@ -118,7 +118,7 @@ impl<E: Env> Repository<E> {
                 Some(engine) if !self.is_remote() => engine.export_guard(),
                 _ => ExportGuard::default(),
             },
-            piece_bytes: (self.env.limit("repository.piece_kib", PIECE_KIB) << 10) as usize,
+            piece_bytes: (hooks::limit("repository.piece_kib", PIECE_KIB) << 10) as usize,
             claim: Claim { backup: number, attempt: (self.env.rand_u64() as u32).max(1) },
             inventory,
             newest,
@@ -147,14 +147,14 @@ impl<E: Env> Repository<E> {
     }
 }
 
-impl<E: Env> Upload<E> {
+impl Upload {
     /// Returns the ID and size of each piece left by unfinished backups.
     fn leftovers(&self) -> impl Iterator<Item = (PieceId, u64)> {
         self.inventory.pieces.iter().filter(|(id, _)| id.backup > self.newest).map(|(id, bytes)| (*id, *bytes))
     }
 
     /// Writes the claim, first deleting leftovers if too many have accumulated to be useful.
-    fn begin(&self, engine: Option<&Engine<E>>) -> Result<()> {
+    fn begin(&self, engine: Option<&DB>) -> Result<()> {
         let attempts: BTreeSet<u64> = self.leftovers().map(|(id, _)| id.backup).collect();
         let bytes: u64 = self.leftovers().map(|(_, bytes)| bytes).sum();
         if attempts.len() > 2 && engine.is_none_or(|engine| bytes / 2 > engine.statistics().total_size) {
@@ -175,7 +175,7 @@ impl<E: Env> Upload<E> {
             return Err(self.superseded_error());
         }
 
-        planted!(self.repository.env, "repository_put_error_ignored" => return Ok(()));
+        planted!("repository_put_error_ignored" => return Ok(()));
         match manifest.pieces().find(|piece| pieces.get(&piece.id) != Some(&piece.bytes)) {
             Some(piece) => Err(self.lost_object_error(piece.id.key())),
             None if self.newest > 0 && !self.repository.manifests()?.contains_key(&self.newest) => {
@@ -222,11 +222,7 @@ impl<E: Env> Upload<E> {
     }
 
     /// Uploads all pieces and builds the manifest.
-    fn write(
-        self: &Rc<Self>,
-        source: BackupSource<'_, E>,
-        settings: BTreeMap<String, String>,
-    ) -> Result<CreatedBackup> {
+    fn write(self: &Rc<Self>, source: BackupSource<'_>, settings: BTreeMap<String, String>) -> Result<CreatedBackup> {
         let BackupSource { origin, now_ms, snapshots, engine, mut remote, users } = source;
         let local_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
         let mut manifest = BackupManifest {
@@ -258,7 +254,7 @@ impl<E: Env> Upload<E> {
             if manifest.slices.iter().any(|slice| slice.seq > files.seq()) {
                 return Err(Error::conflict("the flushed tables do not cover the snapshot yet: try again"));
             }
-            planted!(self.repository.env, "repository_ignores_cut" => for slice in &mut manifest.slices {
+            planted!("repository_ignores_cut" => for slice in &mut manifest.slices {
                 slice.seq = files.seq();
             });
             manifest.files = self.write_files(files, &shared)?;
@@ -290,11 +286,7 @@ impl<E: Env> Upload<E> {
         Ok(pieces)
     }
 
-    fn write_files(
-        &self,
-        files: &PinnedFiles<'_, E>,
-        shared: &SharedPieces,
-    ) -> Result<Vec<(String, Vec<StoredPiece>)>> {
+    fn write_files(&self, files: &PinnedFiles<'_>, shared: &SharedPieces) -> Result<Vec<(String, Vec<StoredPiece>)>> {
         let mut written = Vec::new();
         let mut buffer = Vec::new();
         files.visit(|file| {
@@ -353,7 +345,7 @@ impl<E: Env> Upload<E> {
         self.guard.admit(self.repository.location.as_ref(), content.len())?;
         self.written.borrow_mut().push(piece.id);
         let outcome = storage.put_new(&piece.id.key(), &content);
-        planted!(self.repository.env, "repository_put_error_ignored" => return Ok(piece));
+        planted!("repository_put_error_ignored" => return Ok(piece));
         outcome.map(|_| piece)
     }
 

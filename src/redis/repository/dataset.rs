@@ -23,7 +23,7 @@
 use crate::persistence::append_only::load::LogEnd;
 use crate::psync::ReplicationId;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, read_file, write_file_atomic};
+use aidb_env::{Env, read_file, write_file_atomic};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -128,7 +128,7 @@ impl DatasetRecord {
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
-    pub fn read(env: &impl Env, path: &Path) -> Result<Option<DatasetRecord>> {
+    pub fn read(env: &Env, path: &Path) -> Result<Option<DatasetRecord>> {
         let bytes = match read_file(env.disk(), path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
             read => read.map_err(|error| Error::io("read", path, error))?,
@@ -141,7 +141,7 @@ impl DatasetRecord {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn write(&self, env: &impl Env, path: &Path) -> Result<()> {
+    pub fn write(&self, env: &Env, path: &Path) -> Result<()> {
         write_file_atomic(env.disk(), path, &self.encode()).map_err(|error| Error::io("write", path, error))
     }
 

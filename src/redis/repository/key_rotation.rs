@@ -24,12 +24,12 @@ use std::path::{Path, PathBuf};
 use super::saved_history::PASSWORD_HISTORY_FILE;
 use crate::psync::disk::remove_files;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{DirEntry, Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
 use aidb_engine::log::KeyRing;
 use aidb_engine::log::format::{HEADER_BYTES, SegmentHeader};
 use aidb_engine::log::sealed::format::{seal, unseal};
 use aidb_engine::lsm::file_names::LOST_DIR;
 use aidb_engine::lsm::set_aside::DAMAGED_DIR;
+use aidb_env::{DirEntry, Env, OpenMode, read_file, write_file_atomic};
 
 /// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
 /// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
@@ -80,7 +80,7 @@ impl fmt::Display for Uncovered {
 ///
 /// # Errors
 /// Any I/O error.
-pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
+pub fn rekey_server_files(env: &Env, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
     let dir = env.disk().absolute(dir);
     let is_node = dir.ends_with(NODE_DIR) && !list(env, &dir.join(RAFT_DIR))?.is_empty();
     let data_dir = if is_node { dir.parent().unwrap_or(&dir) } else { &dir };
@@ -106,7 +106,7 @@ pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result
 ///
 /// # Errors
 /// Any I/O error.
-pub fn uncovered_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
+pub fn uncovered_files(env: &Env, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
     let mut found = Vec::new();
     for entry in list(env, dir)? {
         let path = dir.join(&entry.name);
@@ -149,7 +149,7 @@ fn is_never_encrypted(name: &str) -> bool {
 }
 
 /// Encrypts a small file with the current key, unless it is missing or cannot be decrypted.
-fn reseal<E: Env>(env: &E, path: &Path, keys: &KeyRing) -> Result<()> {
+fn reseal(env: &Env, path: &Path, keys: &KeyRing) -> Result<()> {
     let Some(bytes) = unless_missing(read_file(env.disk(), path), path)? else { return Ok(()) };
     // `uncovered_files` reports such a file.
     let Ok(contents) = unseal(Some(keys), path, &bytes) else { return Ok(()) };
@@ -158,7 +158,7 @@ fn reseal<E: Env>(env: &E, path: &Path, keys: &KeyRing) -> Result<()> {
 }
 
 /// Returns whether a segment or spare of the log in `dir` may hold frames that do not use the current key.
-fn has_other_key<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<bool> {
+fn has_other_key(env: &Env, dir: &Path, keys: &KeyRing) -> Result<bool> {
     for entry in list(env, dir)?.iter().filter(|entry| !entry.is_dir) {
         let path = dir.join(&entry.name);
         let mut header = vec![0; HEADER_BYTES];
@@ -174,7 +174,7 @@ fn has_other_key<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<bool> {
     Ok(false)
 }
 
-fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<DirEntry>> {
+fn list(env: &Env, dir: &Path) -> Result<Vec<DirEntry>> {
     Ok(unless_missing(env.disk().list(dir), dir)?.unwrap_or_default())
 }
 

@@ -10,10 +10,9 @@
 use super::format::{CLAIMS, Claim, PieceId, manifest_key};
 use super::{Repository, complete};
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl<E: Env> Repository<E> {
+impl Repository {
     pub(super) fn claims(&self) -> Result<BTreeSet<Claim>> {
         Ok(self.list(CLAIMS, Claim::parse)?.into_keys().collect())
     }

@@ -58,8 +58,8 @@ pub use retention::{Periods, Retention};
 
 use aidb_engine::aof::archive::{ArchiveStorage, ObjectInfo, location};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::log::KeyRing;
+use aidb_env::Env;
 use format::{BackupManifest, MANIFEST_BYTES_MAX, MANIFESTS, PIECES, PieceId, manifest_key, manifest_number};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -79,25 +79,25 @@ pub const INCOMPLETE: &str = aidb_engine::lsm::file_names::INCOMPLETE;
 
 /// A set of incremental backups in a directory or bucket. All methods block.
 #[derive(Clone)]
-pub struct Repository<E: Env> {
-    env: E,
+pub struct Repository {
+    env: Env,
     location: String,
     storage: Arc<dyn ArchiveStorage>,
     keys: Option<KeyRing>,
 }
 
 /// Returns whether `location` is a bucket, or a directory that contains a backup repository.
-pub fn is_repository<E: Env>(env: &E, location: &str) -> bool {
+pub fn is_repository(env: &Env, location: &str) -> bool {
     let has = |dir: &&str| env.disk().list(&Path::new(location).join(dir)).is_ok();
     location::is_remote(location) || [MANIFESTS, PIECES].iter().any(has)
 }
 
-impl<E: Env> Repository<E> {
+impl Repository {
     /// Opens a directory or `s3://BUCKET/PREFIX`. Backups are encrypted with the same `keys` as the data.
     ///
     /// # Errors
     /// Same as [`location::open`].
-    pub fn open(env: E, location: &str, keys: Option<KeyRing>) -> Result<Repository<E>> {
+    pub fn open(env: Env, location: &str, keys: Option<KeyRing>) -> Result<Repository> {
         let repository = Repository::connect(env, location, keys, || false)?;
         repository.create_dir().map(|()| repository)
     }
@@ -108,11 +108,11 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// Same as [`location::connect`].
     pub fn connect(
-        env: E,
+        env: Env,
         location: &str,
         keys: Option<KeyRing>,
         gives_up: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Result<Repository<E>> {
+    ) -> Result<Repository> {
         let storage = location::connect(env.clone(), location, gives_up)?;
         Ok(Repository { storage, env, location: location.to_owned(), keys })
     }

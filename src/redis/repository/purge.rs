@@ -8,14 +8,13 @@ use super::format::{DAMAGED, manifest_key};
 use super::{Repository, Retention, complete};
 use aidb_engine::aof::archive::ArchiveStorage;
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeSet;
 
 /// Number of consecutive failed deletes after which the remaining objects of that kind are skipped.
 const FAILED_DELETES_MAX: usize = 4;
 
-impl<E: Env> Repository<E> {
+impl Repository {
     /// Like [`retain`](Self::retain), with a policy that keeps the newest `keep` backups.
     ///
     /// # Errors
@@ -53,7 +52,7 @@ impl<E: Env> Repository<E> {
         // Deletes appear to succeed while a network share is unmounted, so confirm them with a fresh listing.
         let remaining = self.manifests()?;
         deleted.retain(|number| remaining.contains_key(&newest) && !remaining.contains_key(number));
-        planted!(self.env, "repository_failed_delete_ignored" => let deleted = expired.clone());
+        planted!("repository_failed_delete_ignored" => let deleted = expired.clone());
         let mut referenced = BTreeSet::new();
 
         for backup in backups.iter().filter(|backup| !deleted.contains(&backup.number)) {
@@ -71,7 +70,7 @@ impl<E: Env> Repository<E> {
             }
         }
 
-        planted!(self.env, "repository_purges_shared" => referenced.retain(|id| id.backup >= oldest));
+        planted!("repository_purges_shared" => referenced.retain(|id| id.backup >= oldest));
         let unreferenced = inventory.pieces.keys().filter(|id| id.backup <= newest && !referenced.contains(id));
         let removed = deleter.delete_all(unreferenced, |id| id.key());
         let stale_markers =

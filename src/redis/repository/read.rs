@@ -14,22 +14,22 @@ use crate::persistence::rdb::module::ModuleHead;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceResult};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode};
 use aidb_engine::log::sealed::format::unseal;
-use aidb_engine::lsm::{Compression, Engine, MEMORY_BYTES_MIN, Options};
+use aidb_engine::lsm::{Compression, DB, MEMORY_BYTES_MIN, Options};
 use aidb_engine::store::engine::SliceStore;
+use aidb_env::{Mutex, OpenMode};
 use std::cell::RefCell;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 /// A backup that is open for restoring or verification.
-pub struct OpenBackup<E: Env> {
-    pub(super) repository: Repository<E>,
+pub struct OpenBackup {
+    pub(super) repository: Repository,
     /// Used to find duplicates of a bad piece. Loaded on the first failed read.
     inventory: OnceLock<Inventory>,
     /// The pieces that failed hash verification.
-    damaged: Mutex<E, Vec<PieceId>>,
+    damaged: Mutex<Vec<PieceId>>,
     /// Options for the engines that read and restore the backup.
     pub(super) options: Options,
     /// The backup's manifest.
@@ -41,18 +41,18 @@ pub struct OpenBackup<E: Env> {
 /// Progress callback, which receives the completed and total amounts of work.
 pub(super) type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
-impl<E: Env> Repository<E> {
+impl Repository {
     /// Opens backup `number`, or the newest one.
     ///
     /// # Errors
     /// Same as [`manifest`](Self::manifest); [`Key`](ErrorKind::Key) if a key is missing.
-    pub fn backup(&self, number: Option<u64>) -> Result<OpenBackup<E>> {
+    pub fn backup(&self, number: Option<u64>) -> Result<OpenBackup> {
         let mut backup = OpenBackup {
             repository: self.clone(),
             manifest: self.manifest(number)?,
             users: Vec::new(),
             inventory: OnceLock::new(),
-            damaged: Mutex::<E, _>::default(),
+            damaged: Mutex::default(),
             options: Options { encryption: self.keys.clone(), ..Options::default() },
         };
         backup.users = backup.unseal(&manifest_key(backup.manifest.number), backup.manifest.users.clone())?;
@@ -60,7 +60,7 @@ impl<E: Env> Repository<E> {
     }
 }
 
-impl<E: Env> OpenBackup<E> {
+impl OpenBackup {
     /// Makes a restore use a server's compression and stay within its `maxmemory`, where 0 means no limit.
     pub fn configure(&mut self, compression: Compression, memory_bytes: u64) {
         // One engine reads the backup while another writes the data.
@@ -77,7 +77,7 @@ impl<E: Env> OpenBackup<E> {
     /// discard all of them.
     pub fn load(
         &self,
-        groups: &[Databases<E>],
+        groups: &[Databases],
         context: Context,
         scratch: &Path,
         progress: Progress<'_>,
@@ -165,7 +165,7 @@ impl<E: Env> OpenBackup<E> {
 
     fn read_engine(&self, content: &mut dyn Content, dir: &Path, progress: Progress<'_>) -> Result<()> {
         let options = self.options.clone().within_container(&self.repository.env);
-        let engine = Engine::open_read_only_in(self.repository.env.clone(), dir, options)?;
+        let engine = DB::open_read_only_in(self.repository.env.clone(), dir, options)?;
         // The receiver decides which keys have expired.
         let snapshot = |slice| DatabaseSnapshot::of(Arc::new(SliceStore::new(&engine, slice)), 0);
         export_all(&self.manifest.slices.iter().map(snapshot).collect::<Result<Vec<_>>>()?, content, progress)

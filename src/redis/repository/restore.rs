@@ -14,9 +14,9 @@ use crate::command::dump::Loaded;
 use crate::command::{Context, Databases, EngineStore};
 use aidb_engine::base::release::Release;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{DirEntry, Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
 use aidb_engine::lsm::file_names::is_of_engine;
-use aidb_engine::lsm::{Engine, Options};
+use aidb_engine::lsm::{DB, Options};
+use aidb_env::{DirEntry, DirLock, Disk, OpenMode, SyncKind, read_file, write_file_atomic};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -66,11 +66,11 @@ pub fn is_free_name(name: &str) -> bool {
 ///
 /// # Errors
 /// Any I/O error.
-pub fn has_engine<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
+pub fn has_engine(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     Ok(split_leftovers(disk, dir)?.1.iter().any(|entry| is_of_engine(&entry.name)))
 }
 
-impl<E: Env> OpenBackup<E> {
+impl OpenBackup {
     /// Restores the backup into a directory. Returns how many of the keys that it read have since expired.
     ///
     /// # Errors
@@ -111,7 +111,7 @@ impl<E: Env> OpenBackup<E> {
     ///
     /// # Errors
     /// Same as [`load`](Self::load).
-    pub fn load_within(&self, dir: &Path, databases: &Databases<E>, progress: Progress<'_>) -> Result<Loaded> {
+    pub fn load_within(&self, dir: &Path, databases: &Databases, progress: Progress<'_>) -> Result<Loaded> {
         let env = &self.repository.env;
         let work = dir.join(WORK_DIR);
         let clear = || remove_all(env.disk(), &work).map_err(|error| Error::io("remove", &work, error));
@@ -143,7 +143,7 @@ impl<E: Env> OpenBackup<E> {
         } else {
             let options =
                 Options { compatible_with: plan.compatible_with, ..self.options.clone() }.within_container(env);
-            let engine = Engine::open_in(env.clone(), &data, options)?;
+            let engine = DB::open_in(env.clone(), &data, options)?;
             let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), self.manifest.databases)?;
             let loaded = self.load_within(work, &databases, progress)?;
             databases.sync().and_then(|()| engine.close())?;
@@ -159,7 +159,7 @@ impl<E: Env> OpenBackup<E> {
 
 impl RestorePlan<'_> {
     /// Lists leftovers from an earlier restore. Fails if anything else is in the way.
-    fn leftovers<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
+    fn leftovers(&self, disk: &dyn Disk) -> Result<Vec<DirEntry>> {
         let (leftovers, others) =
             split_leftovers(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {
@@ -172,7 +172,7 @@ impl RestorePlan<'_> {
 }
 
 /// Partitions the entries of `dir` into leftovers from an interrupted restore and everything else.
-fn split_leftovers<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
+fn split_leftovers(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
     let mut entries = or_default(disk.list(dir))?;
     entries.retain(|entry| !entry.belongs_to_volume() && PRE_MARKER_FILES.iter().all(|name| entry.name != *name));
     let marker = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
@@ -190,19 +190,19 @@ fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
 }
 
-fn lock<D: Disk>(disk: &D, dir: &Path) -> Result<D::DirLock> {
+fn lock(disk: &dyn Disk, dir: &Path) -> Result<DirLock> {
     disk.lock_dir(dir).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
         _ => Error::io("lock", dir, error),
     })
 }
 
-fn remove<D: Disk>(disk: &D, dir: &Path, entry: &DirEntry) -> io::Result<()> {
+fn remove(disk: &dyn Disk, dir: &Path, entry: &DirEntry) -> io::Result<()> {
     let path = dir.join(&entry.name);
     if entry.is_dir { remove_all(disk, &path) } else { disk.remove(&path) }
 }
 
-fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
+fn remove_all(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for entry in &or_default(disk.list(dir))? {
         remove(disk, dir, entry)?;
     }
@@ -210,7 +210,7 @@ fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
 }
 
 /// Moves everything except the lock file, and syncs the destination.
-fn move_all<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
+fn move_all(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.create_dir_all(to)?;
     for entry in disk.list(from)?.iter().filter(|entry| entry.name != "LOCK") {
         let from = from.join(&entry.name);

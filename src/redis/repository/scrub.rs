@@ -8,10 +8,9 @@ use super::Repository;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, DAMAGED, Fingerprint, PIECE_BYTES_MAX, PieceId, StoredPiece};
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::Env;
-use aidb_engine::env::disk::insist;
 use aidb_engine::log::LogError;
-use aidb_engine::planted;
+use aidb_env::disk::insist;
+use aidb_env::planted;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Six days, so that daily backups scrub every piece within a week.
@@ -20,7 +19,7 @@ const ROTATION_BYTES: u64 = 64 << 20;
 
 type Pieces = BTreeMap<PieceId, Fingerprint>;
 
-impl<E: Env> Repository<E> {
+impl Repository {
     /// Verifies the pieces that have become due since the `newest` backup. Returns those that the next backup must not
     /// share.
     pub(super) fn scrub(
@@ -32,7 +31,7 @@ impl<E: Env> Repository<E> {
     ) -> Result<BTreeSet<PieceId>> {
         let (usable, lost): (Vec<&StoredPiece>, Vec<_>) = newest.pieces().partition(|piece| inventory.is_usable(piece));
         let mut failed: BTreeSet<PieceId> = lost.iter().map(|piece| piece.id).collect();
-        planted!(self.env, "repository_shares_unread" => return Ok(failed));
+        planted!("repository_shares_unread" => return Ok(failed));
         let current: Pieces = usable.iter().map(|piece| (piece.id, piece.fingerprint())).collect();
         let is_older =
             |id: &PieceId| id.backup < newest.number && !current.contains_key(id) && !inventory.damaged.contains(id);

@@ -5,9 +5,9 @@ use crate::command::store::Store;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan, dump, find_command};
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::aof::archive::{ObjectSource, PutOutcome};
-use aidb_engine::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};
 use aidb_engine::log::test_env::TestEnv;
-use aidb_engine::lsm::{Engine, Options};
+use aidb_engine::lsm::{DB, Options};
+use aidb_env::{OpenMode, read_file};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -15,25 +15,25 @@ const NOW: Context = Context { now_ms: 1_000, seed: 7 };
 
 /// A server's databases and backup repository.
 struct TestServer {
-    databases: Databases<StdEnv>,
-    engine: Option<Engine<StdEnv>>,
-    repository: Repository<StdEnv>,
+    databases: Databases,
+    engine: Option<DB>,
+    repository: Repository,
     scratch: PathBuf,
 }
 
 impl TestServer {
     fn open(dir: &Path, is_on_disk: bool, keys: Option<KeyRing>) -> TestServer {
         let options = Options { encryption: keys.clone(), ..Options::default() };
-        let engine = is_on_disk.then(|| Engine::open_in(StdEnv, dir.join("data"), options).unwrap());
+        let engine = is_on_disk.then(|| DB::open_in(Env::current(), dir.join("data"), options).unwrap());
         let store: Arc<dyn Store> = match engine.clone() {
             Some(engine) => Arc::new(EngineStore::new(engine)),
-            None => Arc::new(MemoryStore::<StdEnv>::new()),
+            None => Arc::new(MemoryStore::new()),
         };
-        let repository = Repository::open(StdEnv, dir.join("backups").to_str().unwrap(), keys).unwrap();
+        let repository = Repository::open(Env::current(), dir.join("backups").to_str().unwrap(), keys).unwrap();
         TestServer { databases: Databases::open(store, 2).unwrap(), engine, repository, scratch: dir.join("scratch") }
     }
 
-    fn source(&self) -> BackupSource<'_, StdEnv> {
+    fn source(&self) -> BackupSource<'_> {
         let snapshots = vec![self.databases.freeze(0).unwrap()];
         let users = b"user bookkeeper\n".to_vec();
         BackupSource { origin: 7, now_ms: 5, snapshots, engine: self.engine.as_ref(), remote: Vec::new(), users }
@@ -66,14 +66,14 @@ impl TestServer {
 
     /// Restores a backup and returns the value of `k`.
     fn restored_value(&self, number: u64) -> Result<String> {
-        let groups = [Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2)?];
+        let groups = [Databases::open(Arc::new(MemoryStore::new()), 2)?];
         self.repository.backup(Some(number))?.load(&groups, NOW, &self.scratch, &mut |_, _| ())?;
         Ok(run_command(&groups[0], "get k"))
     }
 }
 
 /// Runs `request` against database 1 and returns the last line of the reply.
-fn run_command<E: Env>(databases: &Databases<E>, request: &str) -> String {
+fn run_command(databases: &Databases, request: &str) -> String {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (run, spec) = find_command(&words).unwrap();
     let mut plan = Plan::new();
@@ -86,8 +86,8 @@ fn run_command<E: Env>(databases: &Databases<E>, request: &str) -> String {
 }
 
 fn flip_a_bit(path: &Path) {
-    let flipped = read_file(&StdDisk, path).unwrap()[20] ^ 1;
-    StdDisk.open(path, OpenMode::ReadWrite).unwrap().write_at(&[flipped], 20).unwrap();
+    let flipped = read_file(Env::current().disk(), path).unwrap()[20] ^ 1;
+    Env::current().disk().open(path, OpenMode::ReadWrite).unwrap().write_at(&[flipped], 20).unwrap();
 }
 
 fn checking(is_cancelled: impl Fn() -> bool + 'static) -> BackupContext {
@@ -122,7 +122,7 @@ fn shared_pieces_survive_purge_and_corruption_is_reported() {
     let piece = server.repository.path(&second.files[0].1[0].id.key());
     flip_a_bit(&piece);
     assert!(server.restored_value(2).unwrap_err().to_string().contains(piece.to_str().unwrap()));
-    StdDisk.remove(&piece).unwrap();
+    Env::current().disk().remove(&piece).unwrap();
     assert_eq!(server.restored_value(server.back_up("get k").unwrap().number).unwrap(), "v");
     flip_a_bit(&dir.path().join("data").join(table));
     assert!(server.repository.create(server.source(), BackupContext::default()).unwrap_err().is_corruption());
@@ -345,7 +345,9 @@ fn backup_fails_if_target_is_unmounted_midway() {
         let dir = tempfile::tempdir().unwrap();
         let server = TestServer::open(dir.path(), is_on_disk, None);
         let [share, away] = ["backups", "away"].map(|name| dir.path().join(name));
-        let unmount = move || StdDisk.rename(&share, &away).is_ok() && StdDisk.create_dir_all(&share).is_err();
+        let unmount = move || {
+            Env::current().disk().rename(&share, &away).is_ok() && Env::current().disk().create_dir_all(&share).is_err()
+        };
         assert!(
             server.repository.create(server.source(), checking(unmount)).unwrap_err().to_string().contains("has lost")
         );
@@ -414,15 +416,15 @@ fn settings_follow_the_other_fields_in_version_2() {
 #[test]
 fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
     const DATA_BYTES: u64 = 2 << 20;
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let options = Options { compression: aidb_engine::Compression::None, ..Options::default() };
-    let engine = Engine::open_in(env.clone(), "/data", options).unwrap();
-    let databases = Databases::<TestEnv>::open(Arc::new(EngineStore::new(engine.clone())), 2).unwrap();
+    let engine = DB::open_in(env.env(), "/data", options).unwrap();
+    let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), 2).unwrap();
     databases.protect_reserve_of(&engine);
     run_command(&databases, &format!("set large {}", "x".repeat(DATA_BYTES as usize)));
     engine.force_compaction().unwrap();
 
-    let repository = Repository::open(env.clone(), "/backups", None).unwrap();
+    let repository = Repository::open(env.env(), "/backups", None).unwrap();
     let snapshots = || vec![databases.freeze(0).unwrap()];
     let uncompressed = crate::persistence::rdb::SaveOptions { compresses: false, has_checksum: false };
     let save = || dump::save(&env, &snapshots(), "/dump.rdb".as_ref(), uncompressed, &mut |_| Ok(())).map(drop);

@@ -9,11 +9,11 @@ use crate::config::external::keys;
 use crate::config::file::{plain, replace_file, source};
 use crate::config::{Config, setting};
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::HostEnv;
 use crate::table::CommandTable;
 use crate::user::DEFAULT;
 use crate::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
 use aidb_engine::log::sealed::format::unseal;
+use aidb_env::Env;
 use aidb_redis::repository::key_rotation::is_sealed;
 
 /// The reply to `ACL LOAD` and `ACL SAVE` when no ACL file is configured.
@@ -67,7 +67,7 @@ pub(crate) fn lists_default(commands: &'static CommandTable, config: &Config) ->
 
 fn read_listed(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
     let name = path.display().to_string();
-    let text = source::read_regular(&HostEnv, path)
+    let text = source::read_regular(&Env::current(), path)
         .map_err(|error| failure!("cannot read the aclfile {name}: {error}; the file must exist, but may be empty"))?;
     parse_listed(commands, &decrypted(config, path, &text)?, &name, config)
 }
@@ -77,7 +77,7 @@ pub(crate) fn decrypted(config: &Config, path: &Path, bytes: &[u8]) -> Result<Ve
     if !is_sealed(bytes) {
         return Ok(bytes.to_vec());
     }
-    let text = unseal(keys(&HostEnv, &config.key_file)?.as_ref(), path, bytes);
+    let text = unseal(keys(&Env::current(), &config.key_file)?.as_ref(), path, bytes);
     text.map_err(|error| failure!("cannot read the users: {error}; set key-file to the encryption key file"))
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
     let text = format(&users, &path.display().to_string()).map_err(ReplyError::because)?;
-    replace_file(&HostEnv, &path, &text).map_err(|error| {
+    replace_file(&Env::current(), &path, &text).map_err(|error| {
         tracing::error!(path = %path.display(), %error, "cannot write the aclfile");
         "ERR There was an error trying to save the ACLs. Please check the server logs for more information".into()
     })

@@ -13,9 +13,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::config::{Config, EngineKind, setting};
-use crate::host::HostEnv;
 use crate::user::hash;
-use aidb_engine::env::{Disk, Env, read_file};
+use aidb_env::{Env, read_file};
 use aidb_redis::repository::key_rotation::is_sealed;
 use aidb_redis::repository::saved_history::PASSWORD_HISTORY_FILE;
 use aidb_redis::repository::saved_history::format::{Digest, Owner, PasswordRecord};
@@ -92,7 +91,7 @@ fn histories(config: &Config) -> Vec<PathBuf> {
         let suffix = name.strip_prefix(PASSWORD_HISTORY_FILE);
         suffix.is_some_and(|suffix| suffix.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()))
     };
-    let entries = HostEnv.disk().list(&config.data_dir).unwrap_or_default();
+    let entries = Env::current().disk().list(&config.data_dir).unwrap_or_default();
     let histories = entries.iter().filter(|entry| is_history(&entry.name.to_string_lossy()));
     histories.map(|entry| config.data_dir.join(&entry.name)).collect()
 }
@@ -112,6 +111,6 @@ fn distance(path: &Path, owner: Owner) -> Option<usize> {
 
 /// Reads a record of the memory engine, which is never encrypted.
 fn read(path: &Path) -> Option<PasswordRecord> {
-    let bytes = read_file(HostEnv.disk(), path).ok().filter(|bytes| !is_sealed(bytes))?;
+    let bytes = read_file(Env::current().disk(), path).ok().filter(|bytes| !is_sealed(bytes))?;
     PasswordRecord::decode(&bytes)
 }

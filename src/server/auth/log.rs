@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::host::Mutex;
+use aidb_env::Mutex;
 
 /// Identical events within this window are merged into one entry.
 const MERGE_WINDOW_MS: u64 = 60_000;

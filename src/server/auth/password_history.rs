@@ -11,13 +11,12 @@ use std::path::PathBuf;
 use super::history_location::{Location, locate, owner_of, relocate, stores_rules};
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::user::history::{Configured, Conflict, PasswordHistory, Previous};
 use crate::user::set::{UserSet, with_default};
 use crate::user::{DEFAULT, Hash, User};
-use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
 use aidb_engine::log::KeyRing;
 use aidb_engine::log::sealed::format::{seal, unseal};
+use aidb_env::{Env, read_file, write_file_atomic};
 use aidb_redis::repository::key_rotation::RESTORED_USERS_FILE;
 use aidb_redis::repository::restore::SETTINGS_FILE;
 use aidb_redis::repository::saved_history::format::{Owner, PasswordRecord};
@@ -61,7 +60,7 @@ impl HistoryFile {
     pub(crate) fn open(config: &Config, keys: Option<KeyRing>, listed: UserSet) -> (HistoryFile, UserSet) {
         let owner = owner_of(config);
         let Location { path, inherited } = locate(config, owner);
-        let read = || match read_file(HostEnv.disk(), &path) {
+        let read = || match read_file(Env::current().disk(), &path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 let saved = config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0));
                 if let Some(record) = saved.or(inherited) {
@@ -208,9 +207,10 @@ impl HistoryFile {
             self.path = path;
         }
 
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let owned = PasswordRecord { owner: self.owner, ..record.clone() };
-        let bytes = seal(&HostEnv, self.keys.as_ref(), owned.encode());
+        let bytes = seal(&Env::current(), self.keys.as_ref(), owned.encode());
         let written = match read_file(disk, &self.path) {
             Ok(stored) if stored == bytes => Ok(()),
             _ => disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &self.path, &bytes)),

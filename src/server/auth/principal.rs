@@ -8,13 +8,12 @@ use std::sync::Arc;
 use super::log::{Context, Event, Reason};
 use super::users::Users;
 use crate::clients::Client;
-use crate::host::HostEnv;
 use crate::user::User;
 use crate::user::rules::RuleContext;
 use crate::user::selector::Denial;
 use crate::user::set::UserSet;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use aidb_redis::command::db::Rights;
 use aidb_redis::command::refusals;
 use aidb_redis::command::registry::{NO_AUTH, Spec};
@@ -123,7 +122,7 @@ impl Principal {
     /// Returns true if no user has changed since this principal was created.
     #[inline]
     pub(crate) fn is_current(&self) -> bool {
-        planted!(HostEnv, "acl_old_rights" => return true);
+        planted!("acl_old_rights" => return true);
         self.generation == self.users.generation()
     }
 
@@ -190,8 +189,8 @@ impl Principal {
     fn note_event(&self, reason: Reason, context: Context, object: &[u8], user: &[u8]) {
         let object = object.to_vec();
         let user = user.to_vec();
-        let client = self.client.describe(HostEnv.now());
-        self.users.log.note(Event { reason, context, object, user, client }, HostEnv.wall().millis());
+        let client = self.client.describe(Env::current().now());
+        self.users.log.note(Event { reason, context, object, user, client }, Env::current().wall().millis());
     }
 }
 
@@ -227,7 +226,7 @@ impl Rights for Principal {
 
     fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
         let checked = self.check(command, args);
-        planted!(HostEnv, "acl_revoked_in_script" => let checked = self.check_now(command, args));
+        planted!("acl_revoked_in_script" => let checked = self.check_now(command, args));
         checked.map_err(|denial| {
             self.note(denial, "lua", command, args);
             let reply = denial.reply(&self.user, command);
@@ -241,7 +240,7 @@ impl Rights for Principal {
     }
 
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
-        planted!(HostEnv, "acl_sort_free" => return true);
+        planted!("acl_sort_free" => return true);
         let command = self.users.commands.get(args[0]);
         self.access == Access::Full || command.is_some_and(|command| self.user.reads_all_keys(command, args))
     }
@@ -257,7 +256,7 @@ impl Rights for BlockedRights {
     }
 
     fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
-        planted!(HostEnv, "acl_waits_on" => return true);
+        planted!("acl_waits_on" => return true);
         !self.0.client.is_killed() && self.0.check_now(command, args).is_ok()
     }
 

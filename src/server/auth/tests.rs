@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::session::tests::{Talk, server};
 use crate::user::User;
 use crate::user::selector::Denial;
-use aidb_engine::env::plant;
+use aidb_env::testing::plant;
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()

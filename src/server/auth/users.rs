@@ -11,13 +11,12 @@ use super::log::AclLog;
 use super::password_history::HistoryFile;
 use crate::clients::state_charge::ServerCharge;
 use crate::error::ServerError;
-use crate::host::{HostEnv, Mutex};
 use crate::table::CommandTable;
 use crate::user::rules::{Refusal, RuleContext};
 use crate::user::set::UserSet;
 use crate::user::{DEFAULT, User};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
 
 /// The current user set and its generation counter.
@@ -155,7 +154,7 @@ impl Users {
     /// Fails if any rule is invalid, in which case none is applied.
     pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
         let all_channels = self.has_all_channels();
-        planted!(HostEnv, "acl_half_set" => for count in 1..rules.len() {
+        planted!("acl_half_set" => for count in 1..rules.len() {
             let _ = self.try_set(name, &rules[..count], all_channels);
         });
         self.try_set(name, rules, all_channels)

@@ -12,9 +12,8 @@ use super::write_file;
 use crate::clustering::Cluster;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
-use aidb_engine::env::{Env, read_file};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, read_file};
 use aidb_redis::repository::Repository;
 use aidb_redis::repository::format::BackupManifest;
 
@@ -30,11 +29,11 @@ pub(super) struct LastBackup {
 impl LastBackup {
     /// Reads the last backup recorded for the configured target, if any.
     pub(super) fn read(config: &Config, cluster: Option<&Arc<Cluster>>) -> Result<Option<LastBackup>, ServerError> {
-        planted!(HostEnv, "server_forgets_backup_target" => return Ok(None));
+        planted!("server_forgets_backup_target" => return Ok(None));
         let path = config.data_dir.join(NAME);
         let text = match cluster {
             Some(cluster) => cluster.shared_setting(&setting_name(config))?,
-            None => match read_file(HostEnv.disk(), &path) {
+            None => match read_file(Env::current().disk(), &path) {
                 Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 Err(error) => return Err(failure!("{}: {error}", path.display())),
@@ -64,7 +63,7 @@ impl LastBackup {
     }
 
     /// Returns whether `repository` contains this backup or one that supersedes it.
-    pub(super) fn is_in(self, repository: &Repository<HostEnv>) -> Result<bool, ServerError> {
+    pub(super) fn is_in(self, repository: &Repository) -> Result<bool, ServerError> {
         Ok(repository.has_reached(self.number, self.origin)?)
     }
 }

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::write_file;
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
-use aidb_engine::env::{Env, read_file};
+use aidb_env::{Env, read_file};
 use aidb_redis::repository::Repository;
 use aidb_redis::repository::format::BackupManifest;
 use aidb_redis::repository::restore::ORIGIN_FILE;
@@ -30,8 +29,10 @@ impl Origin {
     /// to persist.
     pub(super) fn read(dir: &Path) -> Result<Origin, ServerError> {
         let path = dir.join(ORIGIN_FILE);
-        let text = match read_file(HostEnv.disk(), &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => format!("{:x}", HostEnv.rand_u64()).into_bytes(),
+        let text = match read_file(Env::current().disk(), &path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                format!("{:x}", Env::current().rand_u64()).into_bytes()
+            }
             read => read.map_err(|error| failure!("{}: {error}", path.display()))?,
         };
         let numbers: Option<Vec<u64>> =
@@ -46,7 +47,7 @@ impl Origin {
 
     /// Returns the origin file's contents for a directory restored from `backup`.
     pub(super) fn after(backup: &BackupManifest) -> Vec<u8> {
-        encode(&[backup.related_origin(HostEnv.rand_u64())])
+        encode(&[backup.related_origin(Env::current().rand_u64())])
     }
 
     /// Returns whether `backup` is one of the latest backups started from this directory.
@@ -55,7 +56,7 @@ impl Origin {
     }
 
     /// Durably records that a backup is starting at `now_ms`, and returns the origin to use for it.
-    pub(super) fn begin_backup(self, repository: &Repository<HostEnv>, now_ms: u64) -> Result<u64, ServerError> {
+    pub(super) fn begin_backup(self, repository: &Repository, now_ms: u64) -> Result<u64, ServerError> {
         let last = repository.newest_of(self.number)?;
         let line = match last {
             Some(last) if self.has_begun(&last) => vec![self.number, last.created_ms, now_ms],
@@ -67,7 +68,7 @@ impl Origin {
                     backup = %number,
                     "a copy of the data directory wrote a backup; this server will not prune it or earlier backups"
                 );
-                vec![HostEnv.rand_u64(), now_ms]
+                vec![Env::current().rand_u64(), now_ms]
             }
             None => vec![self.number, now_ms],
         };

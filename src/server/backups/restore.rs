@@ -24,16 +24,15 @@ use crate::config::external::keys;
 use crate::config::password_sources::SavedHistory;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::storage::backend::Backend;
 use crate::storage::dataset;
 use crate::storage::loading::Loading;
 use crate::table::CommandTable;
 use crate::user::set::UserSet;
 use crate::user::{DEFAULT, Hash};
-use aidb_engine::env::{Disk, Env, read_file};
 use aidb_engine::log::sealed::format::seal;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, read_file};
 use aidb_redis::command::dump::Loaded;
 use aidb_redis::repository::dataset::{DatasetRecord, Storage};
 use aidb_redis::repository::key_rotation::{RESTORED_USERS_FILE, is_sealed};
@@ -63,10 +62,10 @@ pub(crate) fn prepare_dir(
 ) -> Result<Config, ServerError> {
     // Every start passes through here before it opens a log.
     if !config.value(setting::MAPPED_WRITES) {
-        aidb_engine::env::disable_mapped_writes();
+        aidb_env::disable_mapped_writes();
     }
 
-    config.read_passwords(&HostEnv)?;
+    config.read_passwords(&Env::current())?;
     config.apply_restored_settings()?;
     config.validate_security()?;
     if config.is_in_cluster() {
@@ -91,8 +90,8 @@ pub(crate) fn prepare_dir(
 /// them as the ACL file.
 fn restored_users_file(config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
     let is_acl_file = auth::file::path_of(config).is_some_and(|path| path.ends_with(RESTORED_USERS_FILE));
-    let keys = if is_acl_file { None } else { keys(&HostEnv, &config.key_file)? };
-    Ok(seal(&HostEnv, keys.as_ref(), lines.to_vec()))
+    let keys = if is_acl_file { None } else { keys(&Env::current(), &config.key_file)? };
+    Ok(seal(&Env::current(), keys.as_ref(), lines.to_vec()))
 }
 
 /// Makes the users of an earlier restore follow a change of the encryption keys.
@@ -101,7 +100,7 @@ fn rekey_restored_users(config: &Config) -> Result<(), ServerError> {
         return Ok(());
     }
     let path = config.data_dir.join(RESTORED_USERS_FILE);
-    let stored = read_file(HostEnv.disk(), &path)?;
+    let stored = read_file(Env::current().disk(), &path)?;
     let contents = restored_users_file(config, &auth::file::decrypted(config, &path, &stored)?)?;
     if is_sealed(&stored) || is_sealed(&contents) { write_file(&path, &contents) } else { Ok(()) }
 }
@@ -118,7 +117,7 @@ fn restricts_default_user(users: &UserSet) -> bool {
 fn read_restored_users(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ServerError> {
     let path = config.data_dir.join(RESTORED_USERS_FILE);
     let lines =
-        read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+        read_file(Env::current().disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
     let lines = auth::file::decrypted(config, &path, &lines)?;
     auth::file::parse_listed(commands, &lines, RESTORED_USERS_FILE, config)
 }
@@ -184,10 +183,13 @@ pub(crate) fn load(number: u64, config: &Config, backend: &Backend, loading: &Lo
     loaded.map_err(|error| failure!("{}: {error}", setting::BACKUP_RESTORE_IF_EMPTY))
 }
 
-fn open(config: &Config) -> Result<Repository<HostEnv>, ServerError> {
-    Ok(Repository::connect(HostEnv, &config.value(setting::BACKUP_TARGET), keys(&HostEnv, &config.key_file)?, || {
-        false
-    })?)
+fn open(config: &Config) -> Result<Repository, ServerError> {
+    Ok(Repository::connect(
+        Env::current(),
+        &config.value(setting::BACKUP_TARGET),
+        keys(&Env::current(), &config.key_file)?,
+        || false,
+    )?)
 }
 
 fn restore_if_empty(
@@ -196,9 +198,9 @@ fn restore_if_empty(
     loading: &Loading,
 ) -> Result<(), ServerError> {
     let dir = config.data_dir.clone();
-    let has_engine = has_engine(HostEnv.disk(), &dir).map_err(|error| failure!("{}: {error}", dir.display()))?;
+    let has_engine = has_engine(Env::current().disk(), &dir).map_err(|error| failure!("{}: {error}", dir.display()))?;
     let has_files = Config { engine: EngineKind::Memory, ..config.clone() }.has_data() && !config.has_file(INCOMPLETE);
-    planted!(HostEnv, "server_restores_over_files" => let has_files = false);
+    planted!("server_restores_over_files" => let has_files = false);
     if has_engine || config.has_file("cluster/CURRENT") || has_files {
         return Ok(());
     }
@@ -211,7 +213,7 @@ fn restore_if_empty(
     let record_name = dataset::file_name(config);
     let mut files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
-        (&record_name, DatasetRecord::restored(HostEnv.rand_u64(), storage, false).encode()),
+        (&record_name, DatasetRecord::restored(Env::current().rand_u64(), storage, false).encode()),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
     let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
@@ -225,8 +227,8 @@ fn restore_if_empty(
     if let Some(history) = history
         && (!config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE))
     {
-        let keys = keys(&HostEnv, &config.key_file)?;
-        files.push((PASSWORD_HISTORY_FILE, seal(&HostEnv, keys.as_ref(), history)));
+        let keys = keys(&Env::current(), &config.key_file)?;
+        files.push((PASSWORD_HISTORY_FILE, seal(&Env::current(), keys.as_ref(), history)));
     }
 
     if config.engine == EngineKind::Memory {
@@ -244,7 +246,7 @@ fn restore_if_empty(
     restore_users(commands, config, users)
 }
 
-fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
+fn choose(config: &Config) -> Result<Option<OpenBackup>, ServerError> {
     let repository = open(config)?;
     let target = config.value(setting::BACKUP_TARGET);
     let dir = config.data_dir.display();
@@ -271,7 +273,8 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
 /// along with it.
 fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[u8]) -> Result<(), ServerError> {
     if let Some(path) = auth::file::path_of(config) {
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let is_lost = disk.absolute(&path).starts_with(disk.absolute(&config.data_dir))
             && !config.has_file(&config.value(setting::ACLFILE));
         return if is_lost { write_file(&path, &with_password(commands, config, lines)?) } else { Ok(()) };

@@ -56,7 +56,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::Mono;
+    use aidb_env::Mono;
 
     #[test]
     fn only_clients_with_buffers_or_messages_stay_active() {

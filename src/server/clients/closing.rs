@@ -12,8 +12,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{Client, Clients, Registration, WAKE_GROUP, call};
-use crate::host::{Host, HostEnv, Runtime, timeout};
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::timeout;
+use aidb_env::Env;
 
 /// How long a closing connection waits for the client to close its side.
 const LINGER_TIME: Duration = Duration::from_secs(2);
@@ -30,7 +31,7 @@ pub(crate) struct Closing(Arc<Clients>);
 impl Client {
     /// Returns whether the client may still have replies to read. A killed client is not waited for.
     pub(crate) fn needs_linger(&self) -> bool {
-        self.called(call::KILL) == 0 && HostEnv.now().since(self.notes(|notes| notes.active)) < LINGER_TIME
+        self.called(call::KILL) == 0 && Env::current().now().since(self.notes(|notes| notes.active)) < LINGER_TIME
     }
 
     /// Returns whether the client is a replica that may still have part of its stream to read.
@@ -85,7 +86,7 @@ impl Clients {
             for client in group {
                 client.drain();
             }
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
     }
 

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use super::{Client, ClientInfo};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Mono;
+use aidb_env::Mono;
 use aidb_redis::command::number::parse_integer;
 
 const SYNTAX: &str = "ERR syntax error";

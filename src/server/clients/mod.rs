@@ -36,10 +36,10 @@ use tokio::sync::Notify;
 
 use self::memory::{ClientMemory, ClientPool, SharedFrame};
 use crate::config::output_limits::OutputLimit;
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::memory_pool::Reservation;
-use aidb_engine::env::{Env, Mono};
-use aidb_engine::planted;
+use aidb_env::Mono;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::resp::Protocol;
 
 /// Session state that is visible to other sessions.
@@ -318,7 +318,7 @@ impl Client {
     /// Returns whether the client has been killed.
     #[inline]
     pub(super) fn is_killed(&self) -> bool {
-        planted!(HostEnv, "server_killed_client_goes_on" => return false);
+        planted!("server_killed_client_goes_on" => return false);
         self.calls.load(Ordering::SeqCst) & call::KILL != 0
     }
 
@@ -394,7 +394,7 @@ impl Client {
         let mut outbox = self.outbox.lock();
         outbox.bytes += frame.bytes.len() as u64;
         let bytes_max = self.shared.bytes_max.load(Ordering::Relaxed);
-        planted!(HostEnv, "srv_outbox_unbounded" => let bytes_max = 0);
+        planted!("srv_outbox_unbounded" => let bytes_max = 0);
         if bytes_max != 0 && outbox.bytes > bytes_max {
             *outbox = Outbox::default();
             drop(outbox);

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::Client;
-use crate::host::Mutex;
 use crate::words::quote;
-use aidb_engine::env::Wall;
+use aidb_env::Mutex;
+use aidb_env::Wall;
 
 /// A line up to this size is charged to the memory pool only after it has been built.
 const UNCHECKED_BYTES_MAX: usize = 4 << 20;

@@ -15,9 +15,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::{Client, Clients};
-use crate::host::{HostEnv, Mutex, timeout};
-use aidb_engine::env::{Env, Mono};
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::timeout;
+use aidb_env::Mutex;
+use aidb_env::planted;
+use aidb_env::{Env, Mono};
 
 /// Which clients a pause suspends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,8 +68,11 @@ impl Pause {
     pub(crate) fn begin(&self, cause: PauseCause, scope: PauseScope, until: Mono) {
         let mut pauses = self.pauses.lock();
         let current = &mut pauses[cause as usize];
-        *current =
-            if current.1 > HostEnv.now() { (current.0.max(scope), current.1.max(until)) } else { (scope, until) };
+        *current = if current.1 > Env::current().now() {
+            (current.0.max(scope), current.1.max(until))
+        } else {
+            (scope, until)
+        };
         self.is_on.store(true, Ordering::SeqCst);
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
@@ -93,7 +97,7 @@ impl Pause {
 
     /// Returns whether all requests that were admitted before the last pause have ended.
     pub(crate) fn is_drained(&self, clients: &Clients) -> bool {
-        planted!(HostEnv, "server_pause_undrained" => return true);
+        planted!("server_pause_undrained" => return true);
         let earlier_epochs = 1..self.epoch.load(Ordering::SeqCst);
         !clients.all().iter().any(|client| earlier_epochs.contains(&client.pause_epoch.load(Ordering::SeqCst)))
     }
@@ -105,12 +109,12 @@ impl Pause {
     }
 
     /// Returns true if a pause forbids background changes to the data, such as expiry.
-    pub(crate) fn blocks_writes(&self, env: &HostEnv) -> bool {
+    pub(crate) fn blocks_writes(&self, env: &Env) -> bool {
         self.is_on() && self.scope_at(env.now()) != PauseScope::Nobody
     }
 
     /// Returns whether a request must wait. `writes` reports whether the request modifies data.
-    pub(crate) fn holds(&self, env: &HostEnv, writes: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn holds(&self, env: &Env, writes: impl FnOnce() -> bool) -> bool {
         match self.scope_at(env.now()) {
             PauseScope::Nobody => false,
             PauseScope::Writers => writes(),
@@ -119,7 +123,7 @@ impl Pause {
     }
 
     /// Returns the time left until `CLIENT PAUSE` expires.
-    pub(crate) fn rest(&self, env: &HostEnv) -> Duration {
+    pub(crate) fn rest(&self, env: &Env) -> Duration {
         self.pauses.lock()[PauseCause::Client as usize].1.since(env.now())
     }
 
@@ -131,7 +135,7 @@ impl Pause {
     }
 
     /// Waits until a pause may have ended. The caller must then recheck its request.
-    pub(crate) async fn over(&self, env: &HostEnv) {
+    pub(crate) async fn over(&self, env: &Env) {
         let ended = self.over.notified();
         tokio::pin!(ended);
         ended.as_mut().enable();
@@ -152,7 +156,7 @@ mod tests {
 
     #[tokio::test]
     async fn overlapping_pauses_use_the_later_deadline_and_wider_scope() {
-        let env = HostEnv;
+        let env = Env::current();
         let pause = Pause::default();
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);
         assert!(!pause.is_on() && !pause.holds(&env, || true));
@@ -176,6 +180,6 @@ mod tests {
         pause.begin(PauseCause::Failover, PauseScope::Writers, Mono(u64::MAX));
         pause.begin(PauseCause::Client, PauseScope::All, Mono(u64::MAX));
         pause.end(PauseCause::Client);
-        assert!(pause.holds(&HostEnv, || true) && !pause.holds(&HostEnv, || false));
+        assert!(pause.holds(&Env::current(), || true) && !pause.holds(&Env::current(), || false));
     }
 }

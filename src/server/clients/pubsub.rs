@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::Client;
 use super::memory::SharedFrame;
-use crate::host::Mutex;
+use aidb_env::Mutex;
 use aidb_redis::command;
 use aidb_redis::command::glob;
 use aidb_redis::resp::{Encoder, Protocol};

@@ -8,15 +8,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::{Client, Clients, NOT_WAITING, SharedLimits};
-use crate::host::{HostEnv, Latch};
-use aidb_engine::env::{Env, Mono};
+use aidb_consensus::runtime::tasks::Latch;
+use aidb_env::{Env, Mono};
 
 /// Lists a client as holding a snapshot until it is dropped. A client has at most one.
 pub(crate) struct SnapshotHold(Arc<Client>);
 
 impl Client {
     pub(crate) fn hold_snapshot(self: &Arc<Self>) -> SnapshotHold {
-        self.snapshot_since.store(HostEnv.now().0, Relaxed);
+        self.snapshot_since.store(Env::current().now().0, Relaxed);
         self.shared.snapshot_holders.fetch_add(1, Relaxed);
         SnapshotHold(self.clone())
     }
@@ -52,8 +52,11 @@ impl Drop for ExportHold {
 impl Clients {
     pub(crate) fn hold_export(&self) -> Arc<ExportHold> {
         self.shared.snapshot_holders.fetch_add(1, Relaxed);
-        let hold =
-            Arc::new(ExportHold { shared: self.shared.clone(), since: HostEnv.now(), cancelled: Latch::default() });
+        let hold = Arc::new(ExportHold {
+            shared: self.shared.clone(),
+            since: Env::current().now(),
+            cancelled: Latch::default(),
+        });
         let mut exports = self.shared.exports.lock();
         exports.retain(|export| export.strong_count() > 0);
         exports.push(Arc::downgrade(&hold));
@@ -71,7 +74,7 @@ impl Clients {
 
     /// Lists the clients that hold a snapshot and may be evicted, each with the age of its snapshot.
     pub(crate) fn snapshot_holders(&self) -> Vec<(Arc<Client>, Duration)> {
-        let now = HostEnv.now();
+        let now = Env::current().now();
         let mut holders = Vec::new();
         for client in self.all() {
             let since = client.snapshot_since.load(Relaxed);

@@ -15,10 +15,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::{Client, Clients, SharedLimits};
-use crate::host::HostEnv;
 use aidb_engine::base::memory_pool::ProcessMemory;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// The error reply when a client's charge is refused.
 pub(crate) const TOO_MUCH_STATE: &str = "OOM not enough memory for more subscriptions, watched or awaited keys, \
@@ -141,7 +139,7 @@ impl StateCharge {
 
     /// Adds `bytes`, whether or not there is room.
     pub(crate) fn grow(&mut self, client: &Arc<Client>, bytes: usize) {
-        planted!(HostEnv, "server_state_uncharged" => return);
+        planted!("server_state_uncharged" => return);
         let client = self.client.get_or_insert_with(|| client.clone());
         client.shared.state.charged.fetch_add(bytes, Relaxed);
         client.memory.state_bytes.fetch_add(bytes, Relaxed);
@@ -183,7 +181,7 @@ pub(crate) struct ServerCharge {
 impl ServerCharge {
     /// Counts this charge along with those of `clients` from now on.
     pub(crate) fn attach(&self, clients: &Clients) {
-        planted!(HostEnv, "server_definitions_uncharged" => return);
+        planted!("server_definitions_uncharged" => return);
         assert!(self.shared.set(clients.shared.clone()).is_ok(), "a charge belongs to one server");
         clients.shared.state.charged.fetch_add(self.bytes(), Relaxed);
     }

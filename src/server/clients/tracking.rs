@@ -11,9 +11,7 @@
 //! **Limits:** the table holds `tracking-table-max-keys` keys, within a quarter of the process's memory limit, and as
 //! many readers as there is room for. Beyond that, keys are evicted and their readers notified as if they had changed.
 
-use crate::host::HostEnv;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -23,7 +21,7 @@ use bytes::Bytes;
 
 use super::state_charge::ServerCharge;
 use super::{Client, Clients};
-use crate::host::Mutex;
+use aidb_env::Mutex;
 use aidb_redis::command::Plan;
 use aidb_redis::resp::{Encoder, Protocol};
 
@@ -223,7 +221,7 @@ impl Tracking {
     #[inline]
     pub(crate) fn committed(&self, plan: &Plan, author: u64) {
         if self.is_on() {
-            planted!(HostEnv, "server_expiry_untracked" => if plan.changes().any(|change| change.event == "expired") { return });
+            planted!("server_expiry_untracked" => if plan.changes().any(|change| change.event == "expired") { return });
             self.changed(Some(author), plan.changes().filter(|change| change.modifies).map(|change| change.key));
             if plan.exchanged() {
                 self.flushed();
@@ -429,7 +427,7 @@ mod tests {
     fn the_table_is_bounded_and_evicted_keys_are_invalidated() {
         let clients = Arc::new(Clients::default());
         let tracking = Tracking::new(clients.clone());
-        let reader = clients.register("p".into(), "l".into(), aidb_engine::env::Mono(0), 9).unwrap().client.clone();
+        let reader = clients.register("p".into(), "l".into(), aidb_env::Mono(0), 9).unwrap().client.clone();
         reader.notes(|notes| notes.protocol = Protocol::Resp3);
         tracking.set_keys_max(2);
         tracking.begin(&reader, &TrackingOptions::default());

@@ -12,14 +12,13 @@ use aidb_redis::persistence::append_only::locate::list;
 use super::NodeDir;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::storage::dataset::has_keys;
 use aidb_consensus::membership::node_dir::NodeFile;
-use aidb_engine::env::{Disk, Env, OpenMode};
+use aidb_env::{Env, OpenMode};
 use aidb_redis::repository::INCOMPLETE;
 
 fn exists(path: &Path) -> bool {
-    let opened = HostEnv.disk().open(path, OpenMode::Read);
+    let opened = Env::current().disk().open(path, OpenMode::Read);
     !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
 }
 
@@ -34,7 +33,8 @@ fn files(config: &Config) -> Option<PathBuf> {
 
 /// Returns whether `dir` directly contains a node's data: an engine, and the log of the cluster.
 pub(super) fn is_node(dir: &Path) -> Result<bool, ServerError> {
-    Ok(exists(&dir.join("CURRENT")) && list(HostEnv.disk(), &dir.join(LOG_DIR))?.is_some_and(|files| !files.is_empty()))
+    Ok(exists(&dir.join("CURRENT"))
+        && list(Env::current().disk(), &dir.join(LOG_DIR))?.is_some_and(|files| !files.is_empty()))
 }
 
 /// Refuses to start a node on the data of a single server, or the other way round.
@@ -45,7 +45,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let dir = config.data_dir.display();
     let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));
     let is_incomplete =
-        aidb_redis::persistence::append_only::locate::exists(HostEnv.disk(), &config.data_dir.join(INCOMPLETE));
+        aidb_redis::persistence::append_only::locate::exists(Env::current().disk(), &config.data_dir.join(INCOMPLETE));
     if is_incomplete
         .map_err(|error| failure!("{error}: make the data directory accessible, or choose another --dir"))?
     {
@@ -88,7 +88,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::lsm::{Engine, Options, WriteBatch};
+    use aidb_engine::lsm::{DB, Options, WriteBatch};
     use aidb_redis::command::{Databases, EngineStore};
     use std::sync::Arc;
 
@@ -103,8 +103,8 @@ mod tests {
 
     /// Creates the data of a single server, with or without a key.
     fn serve(dir: &Path, has_key: bool) {
-        let engine = Engine::open_in(HostEnv, dir, Options::default()).unwrap();
-        Databases::<HostEnv>::open(Arc::new(EngineStore::new(engine.clone())), 1).unwrap();
+        let engine = DB::open_in(Env::current(), dir, Options::default()).unwrap();
+        Databases::open(Arc::new(EngineStore::new(engine.clone())), 1).unwrap();
         let mut writes = WriteBatch::new();
         writes.put(if has_key { b"\x01key" } else { b"\x00own" }, "value");
         engine.write(writes).unwrap();
@@ -127,9 +127,9 @@ mod tests {
         let refused = super::check(&config(node.path(), false)).unwrap_err().to_string();
         assert!(refused.contains("cluster node data") && refused.contains("--cluster-nodes"), "{refused}");
         assert_eq!(super::check(&config(node.path(), true)), Ok(()));
-        HostEnv.disk().create_dir_all(&NodeDir::within(node.path()).0.join(LOG_DIR)).unwrap();
-        aidb_engine::env::write_file_atomic(
-            HostEnv.disk(),
+        Env::current().disk().create_dir_all(&NodeDir::within(node.path()).0.join(LOG_DIR)).unwrap();
+        aidb_env::write_file_atomic(
+            Env::current().disk(),
             &NodeDir::within(node.path()).0.join(LOG_DIR).join("1"),
             b"log",
         )
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn files_of_a_server_in_memory_are_its_data() {
         let dir = tempfile::tempdir().unwrap();
-        aidb_engine::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        aidb_env::write_file_atomic(Env::current().disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
         let refused = check(&config(dir.path(), true)).unwrap_err().to_string();
         assert!(refused.contains("dump.rdb"), "{refused}");
     }

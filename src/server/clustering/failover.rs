@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::Cluster;
 use crate::config::setting;
 use crate::error::ReplyError;
-use crate::host::timeout;
 use aidb_consensus::raft::GroupId;
+use aidb_consensus::runtime::tasks::timeout;
 
 /// The requests are repeated for five seconds, as long as a manual failover may take in Redis.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);

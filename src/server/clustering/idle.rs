@@ -19,7 +19,6 @@ use super::Cluster;
 use super::view::{Peer, Report};
 use crate::config::{Config, setting};
 use crate::error::{ReplyError, ServerError};
-use crate::host::HostEnv;
 use aidb_consensus::membership::address::{ListedNode, PORT_OFFSET, random_name};
 use aidb_redis::command::registry::Spec;
 use aidb_redis::command::registry::tags::{BEFORE_JOIN, WHILE_IDLE};
@@ -43,7 +42,7 @@ impl Idle {
     pub(crate) fn new() -> (Idle, Introductions) {
         let (meet, receiver) = mpsc::channel(INTRODUCTIONS_MAX);
         (
-            Idle { name: random_name::<HostEnv>(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
+            Idle { name: random_name(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
             Introductions(receiver),
         )
     }

@@ -17,11 +17,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::host::HostEnv;
 use crate::resume::format::NodeNotice;
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::{ServeClient, transport};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 mod backup;
 pub(crate) mod data_dir_check;
@@ -39,9 +38,9 @@ pub(crate) mod view;
 
 pub(crate) use node::{Cluster, Copied};
 
-type Guard = transport::Guard<HostEnv>;
-type NodeDir = aidb_consensus::membership::node_dir::NodeDir<HostEnv>;
-pub(crate) type Sockets = transport::Sockets<HostEnv>;
+type Guard = transport::Guard;
+type NodeDir = aidb_consensus::membership::node_dir::NodeDir;
+pub(crate) type Sockets = transport::Sockets;
 
 /// Callbacks from a node into the layers above it.
 pub(crate) trait ClusterEvents: Send + Sync {

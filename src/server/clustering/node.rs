@@ -26,7 +26,6 @@ use crate::clients::{Client, Route, call};
 use crate::config::value::Groups;
 use crate::config::{AppendFsync, Config, setting};
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout};
 use crate::storage::opening::engine_options;
 use crate::storage::{Replicated, TakeView};
 use crate::user::set::UserSet;
@@ -36,11 +35,14 @@ use aidb_consensus::membership::{Membership, NodeSettings, Place, Service, join}
 use aidb_consensus::raft::GroupId;
 use aidb_consensus::raft::LeaderTerm;
 use aidb_consensus::runtime::Listener;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, run_blocking, sleep, timeout};
 use aidb_engine::base::memory_pool::MemoryPool;
 use aidb_engine::base::{Error, ErrorKind};
-use aidb_engine::env::{Mono, NodeId};
 use aidb_engine::log::KeyRing;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::{Env, Mutex};
+use aidb_env::{Mono, NodeId};
 use aidb_redis::command::Databases;
 use aidb_redis::command::db::{ClusterTerm, Common};
 use aidb_redis::command::slot::part_of;
@@ -58,7 +60,7 @@ const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's cluster node.
 pub(crate) struct Cluster {
-    membership: Arc<Membership<HostEnv>>,
+    membership: Arc<Membership>,
     /// The IP address that this node's host name resolves to, or empty if unknown.
     pub(super) own_ip: Mutex<String>,
     /// The node administration port (`cluster-sentinel-port`), or 0 if there is none.
@@ -70,7 +72,7 @@ pub(crate) struct Cluster {
     pub(crate) parts: Parts,
     events: OnceLock<Weak<dyn ClusterEvents>>,
     /// The runtime for the node's tasks.
-    runtime: Host,
+    runtime: Runtime,
     /// Each group's last observed leadership and term.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     pub(super) shown_leaders: Mutex<ShownLeaders>,
@@ -97,9 +99,9 @@ pub(crate) struct Cluster {
 }
 
 impl Deref for Cluster {
-    type Target = Membership<HostEnv>;
+    type Target = Membership;
 
-    fn deref(&self) -> &Membership<HostEnv> {
+    fn deref(&self) -> &Membership {
         &self.membership
     }
 }
@@ -195,7 +197,7 @@ impl Cluster {
     /// Fails if the node list is invalid, the peer address is in use, or the data cannot be opened. The message
     /// suggests a fix.
     pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
-        let env = HostEnv;
+        let env = Env::current();
         let config = &*parts.settings.get();
         if !config.is_in_cluster() {
             return Ok(None);
@@ -263,7 +265,7 @@ impl Cluster {
             configured_users: parts.users.all(),
             parts,
             events: OnceLock::new(),
-            runtime: Host::current(),
+            runtime: Runtime::current(),
             seen: Mutex::default(),
             shown_leaders: Mutex::default(),
             cut_state: Arc::default(),
@@ -289,10 +291,10 @@ impl Cluster {
     pub(crate) fn start(
         self: &Arc<Self>,
         events: Weak<dyn ClusterEvents>,
-        databases: Vec<Arc<Databases<HostEnv>>>,
+        databases: Vec<Arc<Databases>>,
     ) -> Result<(), ServerError> {
         let _ = self.events.set(events);
-        let reload = |(group, databases): (usize, Arc<Databases<HostEnv>>)| {
+        let reload = |(group, databases): (usize, Arc<Databases>)| {
             let scripts = (self.has_one_group() && group == 0).then(|| self.parts.scripts.clone());
             Arc::new(move |is_leader: bool, switch_store: &dyn Fn()| {
                 databases.reopen(switch_store)?;
@@ -572,7 +574,7 @@ impl Replicated for Cluster {
         self.common.clone()
     }
 
-    fn engine(&self) -> &Engine<HostEnv> {
+    fn engine(&self) -> &DB {
         self.node.engine()
     }
 

@@ -4,13 +4,13 @@ use super::node::Cluster;
 use super::view::{Health, LeaseState, Peer, Report, Traffic};
 use crate::config::value::EndpointType;
 use crate::config::{Config, setting};
-use crate::host::{HostEnv, run_blocking};
 use aidb_consensus::cluster::frames::format::Status;
 use aidb_consensus::cluster::metadata::{ClusterMetadata, NodeState, Placement};
 use aidb_consensus::membership::bus::clock::Reading;
 use aidb_consensus::membership::node_list::NodeList;
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::health::HealthState;
-use aidb_engine::env::{Env, NodeId};
+use aidb_env::{Env, NodeId};
 use aidb_redis::command::db::stored_sizes;
 
 impl Cluster {
@@ -33,14 +33,14 @@ impl Cluster {
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
-            clock_correction_ms: self.links.clocks.correction_ms(Reading::now::<HostEnv>()),
+            clock_correction_ms: self.links.clocks.correction_ms(Reading::now()),
             lacks_lease: self.lease_state() != LeaseState::Held,
         }
     }
 
     /// Returns each group's leader, or the one that is transferring its leadership.
     pub(super) fn leaders_for_clients(&self) -> Vec<Option<NodeId>> {
-        let now = HostEnv.now();
+        let now = Env::current().now();
         let is_connected = |node| self.answers(node) && self.has_majority();
         let mut shown = self.shown_leaders.lock();
         (0..self.groups()).map(|group| shown.update(group, self.leader(group), now, is_connected)).collect()

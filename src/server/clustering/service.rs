@@ -10,7 +10,6 @@ use super::metadata::shared::{LEADER_ZONE, SETTINGS};
 use super::view::LeaseState;
 use crate::clients::pubsub::ChannelKind;
 use crate::error::ServerError;
-use crate::host::{HostEnv, Instant};
 use crate::resume::format::{LIBRARY_POSITION, NodeNotice, SHARED_LINK};
 use aidb_consensus::cluster::frames::format::{FrameKind, PassedClient, Status, decode_ask};
 use aidb_consensus::cluster::frames::request::format::{Outcome, RequestKind};
@@ -19,10 +18,11 @@ use aidb_consensus::membership::bus::ServeClient;
 use aidb_consensus::membership::bus::passwords::Passwords;
 use aidb_consensus::membership::changes::Unchanged;
 use aidb_consensus::membership::{NodeSettings, Program, Reply, Service};
-use aidb_engine::env::NodeId;
+use aidb_consensus::runtime::tasks::Instant;
+use aidb_env::NodeId;
 use aidb_redis::command::store::Store;
 
-impl Service<HostEnv> for Cluster {
+impl Service for Cluster {
     fn settings(&self) -> Arc<dyn NodeSettings> {
         self.parts.settings.get()
     }

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Mono, NodeId};
+use aidb_env::{Mono, NodeId};
 
 /// A transfer has either completed or been called off within this time.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);

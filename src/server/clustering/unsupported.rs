@@ -18,7 +18,7 @@ use aidb_engine::lsm::WriteBatch;
 use idle::Introductions;
 use view::{Health, LeaseState, Parts, Report};
 
-type NodeDir = aidb_consensus::membership::node_dir::NodeDir<crate::host::HostEnv>;
+type NodeDir = aidb_consensus::membership::node_dir::NodeDir;
 
 /// Stub for the log positions that `WAIT` tracks.
 pub(crate) enum Copied {}

@@ -7,8 +7,8 @@ use crate::auth::users::Users;
 use crate::clients::Clients;
 use crate::clients::notify::Notifier;
 use crate::config::settings::Settings;
-use crate::host::Latch;
 use crate::script::Scripts;
+use aidb_consensus::runtime::tasks::Latch;
 use aidb_engine::base::health::NodeHealth;
 use aidb_redis::command::slot::slots_of;
 

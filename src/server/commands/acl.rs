@@ -10,7 +10,6 @@ use crate::user::commands::category_of;
 use crate::user::selector::Selector;
 use crate::user::set::is_name;
 use crate::user::{DEFAULT, RULE_BYTES, User};
-use aidb_engine::env::Env;
 use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
 use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
 use aidb_redis::resp::Encoder;

@@ -10,9 +10,9 @@ use super::COMMANDS;
 use crate::Server;
 use crate::auth::users::Users;
 use crate::error::ReplyError;
-use crate::host::run_blocking;
 use crate::user::hash;
 use crate::user::set::{UserSet, format_lines, parse_shared};
+use aidb_consensus::runtime::tasks::run_blocking;
 
 /// Returns the comment line holding a request's hash, or nothing for an empty request.
 fn request_comment(request: &[&[u8]]) -> Vec<u8> {

@@ -17,7 +17,7 @@ use crate::error::ReplyError;
 use crate::resume::kills::Kill;
 use crate::storage::leadership::term_number;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mono;
 use aidb_redis::command::registry::tags::{KEEPS_CACHING, NO_LEASE, REPEATABLE, WHILE_IDLE, tagged};
 use aidb_redis::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 

@@ -6,8 +6,7 @@ use crate::Server;
 use crate::auth::Principal;
 use crate::table::REDIS_VERSION;
 use crate::user::DEFAULT;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::registry::tags::{
     LOGIN, NO_LEASE, RESTARTABLE, UNQUEUED, WHILE_IDLE, WHILE_SUBSCRIBED, tagged,
 };
@@ -74,7 +73,7 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         notes.no_evict = false;
         notes.no_touch = false;
         notes.monitors = false;
-        planted!(server.env, "server_reset_keeps_name" => return);
+        planted!("server_reset_keeps_name" => return);
         notes.name.clear();
     });
 

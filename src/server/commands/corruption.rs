@@ -6,10 +6,9 @@
 
 use super::{Command, Flow, SYNTAX, SessionState};
 use crate::Server;
-use crate::host::{HostEnv, run_blocking};
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::{ErrorKind, Result};
-use aidb_engine::env::Env;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
 use aidb_redis::command::db::LostKey;
 use aidb_redis::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
 use aidb_redis::command::{Failure, Plan};
@@ -114,7 +113,7 @@ fn find_and_delete(server: &Server, state: &mut SessionState) -> Result<Vec<Lost
 }
 
 /// Only logs a failure, because the client must learn which keys are gone even if their files stay.
-fn remove_corrupt_files(engine: &Engine<HostEnv>) {
+fn remove_corrupt_files(engine: &DB) {
     if let Err(error) = engine.compact_corrupt_blob_files() {
         tracing::warn!(%error, "failed to remove the corrupt files; run COMPACT to retry");
     }

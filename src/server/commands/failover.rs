@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::Server;
 use crate::replication::failover::FailoverPlan;
-use aidb_engine::env::Env;
 use aidb_redis::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
 
 #[rustfmt::skip]

@@ -17,8 +17,8 @@ use crate::metrics::figures::FigureValue::{Decimal, Parts, Status};
 use crate::metrics::stats::Calls;
 use crate::os::{system_memory, version};
 use crate::table::REDIS_VERSION;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use aidb_redis::command::registry::tags::{NO_LEASE, RESTARTABLE, WHILE_IDLE, tagged};
 use aidb_redis::command::registry::{Keys, LOADING, SERVER, STALE, acl};
 
@@ -122,7 +122,7 @@ fn server_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.field("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     list.field("arch_bits", usize::BITS);
     list.field("multiplexing_api", "tokio");
-    list.gauge("process_id", server.env.limit("server.process_id", std::process::id().into()), "The server's process ID.");
+    list.gauge("process_id", hooks::limit("server.process_id", std::process::id().into()), "The server's process ID.");
     list.field("process_supervised", "no");
     list.field("run_id", &server.run_id);
     list.field("tcp_port", server.port());
@@ -262,7 +262,7 @@ fn stats_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.zeros(&["active_defrag_hits", "active_defrag_misses", "active_defrag_key_hits", "active_defrag_key_misses"]);
     list.zeros(&["io_threads_active", "io_threaded_reads_processed", "io_threaded_writes_processed"]);
     let [logins, commands, keys, channels] = server.users.log.counts();
-    planted!(server.env, "server_denials_uncounted" => let channels = 0);
+    planted!("server_denials_uncounted" => let channels = 0);
     list.counter("acl_access_denied_auth", logins, "Failed logins.");
     list.counter("acl_access_denied_cmd", commands, "Requests denied by command permissions.");
     list.counter("acl_access_denied_key", keys, "Requests denied by key permissions.");
@@ -349,7 +349,7 @@ fn keyspace_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let follower = server.cluster.as_ref().filter(|cluster| cluster.has_one_group() && cluster.lead(0).is_none());
     let sizes = follower.map_or_else(|| server.backend.keyspace(), |cluster| cluster.stored_keys());
     for (index, (keys, expires)) in sizes.into_iter().enumerate() {
-        planted!(server.env, "server_expiring_keys_unreported" => let expires = 0);
+        planted!("server_expiring_keys_unreported" => let expires = 0);
         if keys > 0 {
             list.field(
                 format!("db{index}"),

@@ -2,7 +2,6 @@
 
 use super::{COMMANDS as ALL, Command, Flow, SessionState};
 use crate::Server;
-use aidb_engine::env::Env;
 use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
 use aidb_redis::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
 

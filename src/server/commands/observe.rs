@@ -8,7 +8,6 @@ use crate::Server;
 use crate::config::parameters::Parameter;
 use crate::metrics::slowlog::{SlowCommand, SlowLog};
 use crate::table::Registered;
-use aidb_engine::env::Env;
 use aidb_redis::command::db::Called;
 use aidb_redis::command::registry::tags::{REPEATABLE, tagged};
 use aidb_redis::command::registry::{

@@ -17,14 +17,12 @@ use super::{SessionState, subscribe, tracking, transaction};
 use crate::Server;
 use crate::clients::pubsub::{ChannelKind, Message};
 use crate::clients::tracking::INVALIDATION_CHANNEL;
-use crate::host::HostEnv;
 use crate::replication::master::replicas::ReplicaOptions;
 use crate::resume::format;
 use crate::resume::format::{Blocked, OutputHead, Properties, STATE_BYTES_MAX, SavedState, flag};
 use crate::resume::journal::Journal;
 use crate::storage::leadership::{LeaderTerm, term_number};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::Batch;
 use aidb_redis::resp::Protocol;
 
@@ -212,7 +210,7 @@ impl SessionState {
     /// Subscribes again, and posts the messages that were published meanwhile. Returns false if some may be missing.
     fn restore_subscriptions(&mut self, server: &Server, saved: &Properties, names: &[BTreeSet<Vec<u8>>; 3]) -> bool {
         let needs_all = saved.has(flag::NEEDS_ALL_MESSAGES);
-        planted!(HostEnv, "resume_subscriber_unaware" => let needs_all = false);
+        planted!("resume_subscriber_unaware" => let needs_all = false);
         let (Some(resumable), true) = (&self.resumable, needs_all) else {
             subscribe::restore(server, self, names);
             return true;
@@ -269,7 +267,7 @@ impl SessionState {
     }
 
     /// Adds the receipt for `EXEC`, whose reply is complete, to its batch.
-    pub(super) fn add_transaction_receipt(&mut self, batch: &mut Batch<'_, HostEnv>) {
+    pub(super) fn add_transaction_receipt(&mut self, batch: &mut Batch<'_>) {
         if batch.needs_receipt() {
             self.prepare_receipt(true);
         }

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use super::{Command, Flow, SessionState};
 use crate::Server;
 use crate::clients::state_charge::TOO_MANY_DEFINITIONS;
-use crate::host::HostEnv;
 use crate::script::body::Body;
 use crate::script::library::Library;
 use crate::script::library_set::Edit;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use aidb_redis::command::glob;
 use aidb_redis::command::registry::tags::{BEFORE_JOIN, RESTARTABLE, UNREPEATABLE, tagged};
 use aidb_redis::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
@@ -353,7 +352,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
                 out.bulk(arg);
             }
             out.bulk(b"duration_ms");
-            out.integer(HostEnv.now().since(run.since).as_millis() as i64);
+            out.integer(Env::current().now().since(run.since).as_millis() as i64);
         }
     }
 

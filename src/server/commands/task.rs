@@ -11,8 +11,8 @@ use crate::config::{Config, EngineKind};
 use crate::error::ReplyError;
 use crate::user::set::UserSet;
 use crate::{Server, auth, config};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 
 /// Maximum time that writers are paused for the shutdown snapshot.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -67,7 +67,7 @@ fn write_file(
     write: impl FnOnce(&Config, &UserSet) -> Result<(), ReplyError>,
 ) -> Result<(), ReplyError> {
     let _writer = server.file_writer.lock();
-    planted!(server.env, "server_files_unlocked" => drop(_writer));
+    planted!("server_files_unlocked" => drop(_writer));
     let users = server.users.for_export().map_err(ReplyError::because)?;
     let config = server.config();
     server.users.passwords.lock().note(&config, &users);
@@ -101,7 +101,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         }
         Task::SaveUsers => write_file(server, auth::file::save),
         Task::Drain => {
-            server.env.reached("server.pause_draining");
+            hooks::reached("server.pause_draining");
             // This may outlast the pause, because the reply promises that no earlier request can still write.
             while !server.pause.is_drained(&server.clients) {
                 server.env.sleep(DRAIN_INTERVAL);

@@ -22,14 +22,13 @@ use super::task::Task;
 use super::{Command, Flow, SessionState, Wait};
 use crate::Server;
 use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use crate::host::HostEnv;
 use crate::metrics::stats::Calls;
 use crate::resume::format::{Properties, flag};
 use crate::script::{Scripts, changes_data};
 use crate::table::{Dispatch, Registered};
 use crate::user::selector::Denial;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use aidb_redis::command::db::Executed;
 use aidb_redis::command::db::{Called, CommitFailure, Eviction, WatchFlag, WatchedKey, bytes_of};
 use aidb_redis::command::model::failure::Stopped;
@@ -315,7 +314,7 @@ fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Regist
             }
             Dispatch::Session(_) => may_start_again && !command.has_tag(RESTARTABLE),
         };
-        planted!(HostEnv, "cmd_listing_unlocked" => let needs_all = false);
+        planted!("cmd_listing_unlocked" => let needs_all = false);
         if needs_all {
             plan.add_all();
         }
@@ -370,7 +369,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
 /// the commands were queued.
 fn rejection(
     server: &Server,
-    batch: &Batch<'_, HostEnv>,
+    batch: &Batch<'_>,
     requests: &[(&'static Registered, Vec<&[u8]>)],
     stale_refusal: Option<&'static [u8]>,
     eviction: Eviction,
@@ -473,7 +472,7 @@ fn attempt(
             Dispatch::Data(run) => {
                 if let Executed::Stopped(stopped) = batch.execute(state.db, run, command, args, &mut state.out) {
                     state.out.truncate(state.reply_at);
-                    HostEnv.reached("server.transaction_repeated");
+                    hooks::reached("server.transaction_repeated");
                     state.db = db;
                     return Err(stopped);
                 }
@@ -493,7 +492,7 @@ fn attempt(
         }
 
         let interruption = batch.interruption();
-        planted!(HostEnv, "server_interrupted_exec_commits" => let interruption = None::<&str>);
+        planted!("server_interrupted_exec_commits" => let interruption = None::<&str>);
         if let Some(reason) = interruption {
             state.out.truncate(state.reply_at);
             state.db = db;
@@ -529,7 +528,7 @@ fn attempt(
     let has_group = !server.is_sharded()
         || !state.watching.keys.is_empty()
         || requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Data(_)));
-    planted!(HostEnv, "cluster_messages_await_other_group" => let has_group = true);
+    planted!("cluster_messages_await_other_group" => let has_group = true);
     if state.resumable.is_some() {
         state.add_transaction_receipt(&mut batch);
     }
@@ -571,9 +570,9 @@ fn conclude(
 /// writes the error reply and returns true.
 fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
     let checked = state.principal.check(command, args);
-    planted!(HostEnv, "acl_revoked_in_exec" => let checked = state.principal.check_now(command, args));
+    planted!("acl_revoked_in_exec" => let checked = state.principal.check_now(command, args));
     let Err(denial) = checked else { return false };
-    planted!(HostEnv, "acl_exec_free" => return false);
+    planted!("acl_exec_free" => return false);
     state.principal.begin_command("exec");
     state.principal.note(denial, "multi", command, args);
     state.out.error(refusal(denial));

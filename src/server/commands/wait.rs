@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::{Command, Flow, SessionState, Wait, integer};
 use crate::Server;
 use crate::clustering::Copied;
-use crate::host::{Instant, timeout_at};
+use aidb_consensus::runtime::tasks::{Instant, timeout_at};
 use aidb_redis::command::registry::{BLOCKING, GENERIC, Keys, acl};
 use aidb_redis::resp::Encoder;
 

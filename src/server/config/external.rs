@@ -12,8 +12,8 @@ use super::parameters::{PARAMETERS, Parameter, nearest};
 use super::value::Setting;
 use super::{Config, setting};
 use crate::error::{ServerError, failure};
-use aidb_engine::env::{Env, read_file};
 use aidb_engine::log::KeyRing;
+use aidb_env::{Env, read_file};
 
 const PREFIX: &str = "AIKV_";
 const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";
@@ -93,7 +93,7 @@ impl Config {
     ///
     /// # Errors
     /// Fails if a file is unreadable or does not contain exactly one line, or if the password is also set directly.
-    pub(crate) fn read_passwords<E: Env>(&mut self, env: &E) -> Result<(), ServerError> {
+    pub(crate) fn read_passwords(&mut self, env: &Env) -> Result<(), ServerError> {
         if std::mem::replace(&mut self.sources.has_read_passwords, true) {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl Config {
 }
 
 /// Reads the encryption keys, if a key file is configured.
-pub(crate) fn keys(env: &impl Env, file: &Path) -> Result<Option<KeyRing>, ServerError> {
+pub(crate) fn keys(env: &Env, file: &Path) -> Result<Option<KeyRing>, ServerError> {
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
@@ -203,7 +203,7 @@ fn parameter_for_variable(prefix: &str, name: &str) -> Result<&'static Parameter
     })
 }
 
-fn read_single_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
+fn read_single_line(env: &Env, path: &Path) -> Result<String, ServerError> {
     let bytes = plain::lines(&source::read_regular(env, path)?)?;
     let text = String::from_utf8(bytes).map_err(|_| "this is not UTF-8 text")?;
     match text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>()[..] {

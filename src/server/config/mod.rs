@@ -35,15 +35,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::ServerError;
-use crate::host::HostEnv;
 use crate::table::CommandTable;
 use crate::user::rules::RuleContext;
 use crate::user::set::UserSet;
 use aidb_consensus::membership::address::{ListedNode, parse_nodes};
 use aidb_engine::aof::archive::location;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::DiskLimit;
+use aidb_env::hooks;
 use aidb_redis::command::eviction::{By, Frequency, MaxMemory, Policy};
 use event_classes::EventClasses;
 use file::Origin;
@@ -611,7 +610,7 @@ impl Config {
         }
 
         let maxdisk = self.value(setting::MAXDISK);
-        if (1..HostEnv.limit("server.maxdisk_bytes_min", DiskLimit::BYTES_MIN)).contains(&maxdisk) {
+        if (1..hooks::limit("server.maxdisk_bytes_min", DiskLimit::BYTES_MIN)).contains(&maxdisk) {
             return Err(format!("maxdisk: must be at least {}mb, or 0 for no limit", DiskLimit::BYTES_MIN >> 20));
         }
         if maxdisk > 0 && self.is_in_cluster() {

@@ -10,8 +10,7 @@ use std::io::ErrorKind;
 use super::parameters::Parameter;
 use super::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
-use aidb_engine::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
+use aidb_env::{Env, OpenMode, read_file, write_file_atomic};
 use aidb_redis::persistence::append_only::{Files, LogPaths};
 use aidb_redis::repository::format::WRITER;
 use aidb_redis::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
@@ -23,12 +22,17 @@ impl Config {
         match self.value(setting::BACKUP_NAME) {
             name if !name.is_empty() => name,
             _ if self.is_in_cluster() => self.value(setting::CLUSTER_NODES),
-            _ => format!("{} {} {}", self.bind.join(","), self.port, HostEnv.disk().absolute(&self.data_dir).display()),
+            _ => format!(
+                "{} {} {}",
+                self.bind.join(","),
+                self.port,
+                Env::current().disk().absolute(&self.data_dir).display()
+            ),
         }
     }
 
     /// Selects the backup that `backup-restore-if-empty` restores.
-    pub(crate) fn choose_backup(&self, repository: &Repository<HostEnv>) -> aidb_engine::Result<Choice> {
+    pub(crate) fn choose_backup(&self, repository: &Repository) -> aidb_engine::Result<Choice> {
         repository.choose_unattended(&self.backup_name(), !self.value(setting::BACKUP_NAME).is_empty())
     }
 
@@ -46,7 +50,7 @@ impl Config {
             recorded.map(|parameter| (parameter.name.to_owned(), self.get(parameter))).collect();
         settings.insert(WRITER.to_owned(), self.backup_name());
 
-        let dir = HostEnv.disk().absolute(&self.data_dir);
+        let dir = Env::current().disk().absolute(&self.data_dir);
         if let Some(file) = settings.get_mut("aclfile")
             && let Ok(name) = dir.join(&*file).strip_prefix(&dir)
         {
@@ -60,7 +64,8 @@ impl Config {
     /// # Errors
     /// Fails on an I/O error, or if the configured settings would hide the restored data.
     pub(crate) fn apply_restored_settings(&mut self) -> Result<(), ServerError> {
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let path = self.data_dir.join(SETTINGS_FILE);
         if self.is_in_cluster() || !self.has_file(SETTINGS_FILE) || self.has_file(INCOMPLETE) {
             return Ok(());
@@ -146,12 +151,12 @@ impl Config {
         let file_name = self.value(setting::APPENDFILENAME);
         let exists = self.has_file(&dir_name) || self.has_file(&file_name);
         let paths = LogPaths { data_dir: self.data_dir.clone(), dir_name, file_name };
-        exists && !Files::find(&HostEnv, &paths).is_ok_and(|files| files.is_empty())
+        exists && !Files::find(&Env::current(), &paths).is_ok_and(|files| files.is_empty())
     }
 
     /// Returns whether a file exists in the data directory, even if it is unreadable.
     pub(crate) fn has_file(&self, name: &str) -> bool {
-        let opened = HostEnv.disk().open(&self.data_dir.join(name), OpenMode::Read);
+        let opened = Env::current().disk().open(&self.data_dir.join(name), OpenMode::Read);
         !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
     }
 }

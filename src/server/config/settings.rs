@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use super::event_classes::EventClasses;
 use super::value::{EventScope, Setting, SettingValue};
 use super::{AppendFsync, Config, setting};
-use crate::host::{HostEnv, Mutex, run_blocking};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::run_blocking;
+use aidb_env::Mutex;
+use aidb_env::planted;
 
 /// Callback that applies new settings. It also receives the previous ones.
 type ApplyFn = dyn Fn(&Config, &Config) + Send + Sync;
@@ -59,7 +59,7 @@ impl Settings {
     pub(crate) fn try_update<E>(&self, change: impl FnOnce(&Config) -> Result<Config, E>) -> Result<(), E> {
         // The lock holder may be doing disk I/O, so avoid blocking the runtime while waiting.
         let _writer = self.writer.try_lock().unwrap_or_else(|| run_blocking(|| self.writer.lock()));
-        planted!(HostEnv, "server_settings_unlocked" => drop(_writer));
+        planted!("server_settings_unlocked" => drop(_writer));
         let before = self.get();
         let next = change(&before)?;
         self.cache_hot_settings(&next);

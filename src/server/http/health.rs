@@ -6,8 +6,7 @@
 use crate::Server;
 use crate::clustering::view::LeaseState;
 use aidb_engine::base::health::HealthState;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::refusals::UNREADY_BY_MAXMEMORY;
 
 pub(super) const STOPPING: &str = "the server is stopping";
@@ -95,7 +94,7 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
 
     unless(server.saves.refuses_writes(), "writes are refused, since the last snapshot has failed")?;
     let lacks_replicas = server.backend.databases().lacks_replicas();
-    planted!(server.env, "server_ready_without_replicas" => let lacks_replicas = false);
+    planted!("server_ready_without_replicas" => let lacks_replicas = false);
     unless(lacks_replicas, "writes are refused by min-replicas-to-write")?;
     unless(server.memory.is_used_up(), UNREADY_BY_MAXMEMORY.0)?;
     unless(server.pause.blocks_writes(&server.env), "writes are paused")

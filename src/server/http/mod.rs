@@ -27,9 +27,10 @@ use tokio::sync::oneshot;
 
 use crate::Server;
 use crate::commands::{cluster, info};
-use crate::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
 use aidb_consensus::runtime::Listener;
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::tasks::{Instant, Task, accept_each, sleep, timeout, unblock};
+use aidb_consensus::runtime::{Socket, Stream};
+use aidb_env::Env;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +55,7 @@ struct Documents {
 
 /// Serves HTTP connections until the server stops, even while it is loading data. Until it has `opened`, which includes
 /// joining a cluster, it is alive and not ready.
-pub(crate) async fn accept(opened: oneshot::Receiver<Arc<Server>>, listener: TcpListener) {
+pub(crate) async fn accept(opened: oneshot::Receiver<Arc<Server>>, listener: Socket) {
     let server = OnceLock::<Arc<Server>>::new();
     let handle = |stream, peer| {
         let server = server.get().cloned();
@@ -94,8 +95,8 @@ impl Drop for OpenConnections {
 
 /// Runs `serve` for each connection, limiting the number, rate and duration of connections.
 pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
-    listener: TcpListener,
-    serve: impl Fn(TcpStream, SocketAddr) -> F,
+    listener: Socket,
+    serve: impl Fn(Stream, SocketAddr) -> F,
 ) {
     let OpenConnections(open) = &mut OpenConnections::default();
     let next = || async {
@@ -117,7 +118,7 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
 }
 
 /// Serves a connection before the server exists, for the reason that `why` gives.
-pub(crate) async fn serve_unready(stream: TcpStream, why: &str) {
+pub(crate) async fn serve_unready(stream: Stream, why: &str) {
     serve(stream, |request| std::future::ready(respond_unready(&request, why))).await;
 }
 
@@ -128,7 +129,7 @@ fn respond_unready(request: &Request<Incoming>, why: &str) -> Response<String> {
     }
 }
 
-async fn serve<F: Future<Output = Response<String>>>(stream: TcpStream, respond: impl Fn(Request<Incoming>) -> F) {
+async fn serve<F: Future<Output = Response<String>>>(stream: Stream, respond: impl Fn(Request<Incoming>) -> F) {
     let service = service_fn(|request| {
         let response = respond(request);
         async move { Ok::<_, Infallible>(response.await) }
@@ -203,7 +204,7 @@ fn response(status: StatusCode, content_type: &'static str, body: String) -> Res
     Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, content_type)
-        .header(header::DATE, httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_micros(HostEnv.wall().0)))
+        .header(header::DATE, httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_micros(Env::current().wall().0)))
         .header(header::ALLOW, "GET, HEAD")
         .header(header::CACHE_CONTROL, "no-store")
         .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")

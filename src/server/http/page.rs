@@ -8,7 +8,7 @@ use super::units::{count, latency, size, time};
 use crate::Server;
 use crate::clustering::view::{Peer, Report};
 use aidb_engine::base::health::{HealthState, RepairStatus};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
+use aidb_env::OpenMode;
 
 use crate::config::schedule::Schedule;
 use crate::config::setting;

@@ -7,9 +7,9 @@ use super::units::{count, latency, time};
 use crate::Server;
 use crate::commands::info::disk::syncs;
 use crate::config::setting;
-use crate::host::Mutex;
 use crate::metrics::stats::Calls;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mono;
+use aidb_env::Mutex;
 
 /// The window size, at one sample per second.
 const SAMPLES_MAX: usize = 300;

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Env;
+use aidb_env::Env;
+use aidb_env::Mutex;
 
 /// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;
@@ -63,7 +63,7 @@ impl LatencyLog {
     pub(crate) fn note(&self, event: &'static str, took: Duration) {
         let threshold = self.threshold();
         if threshold != 0 && took >= Duration::from_millis(threshold) {
-            self.add(event, Sample { at: HostEnv.wall().0 / 1_000_000, millis: took.as_millis() as u64 });
+            self.add(event, Sample { at: Env::current().wall().0 / 1_000_000, millis: took.as_millis() as u64 });
         }
     }
 

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-use crate::host::Mutex;
-use aidb_engine::env::Wall;
+use aidb_env::Mutex;
+use aidb_env::Wall;
 
 /// Maximum number of arguments per entry. If there are more, the last one says how many were omitted.
 const ARGS_MAX: usize = 32;

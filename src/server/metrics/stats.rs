@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::latency::Histogram;
-use crate::host::Mutex;
+use aidb_env::Mutex;
 
 /// A counter for statistics only.
 #[derive(Debug, Default)]

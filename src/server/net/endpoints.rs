@@ -19,12 +19,14 @@ use super::listener;
 use crate::config::value::Setting;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
 use crate::{Server, http};
 use aidb_consensus::membership::address::bind_ip;
+use aidb_consensus::runtime::tasks::{Task, run_blocking};
 use aidb_consensus::runtime::{ListenOptions, Listener};
+use aidb_consensus::runtime::{Runtime, Socket};
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::Env;
+use aidb_env::Env;
+use aidb_env::Mutex;
 
 /// How many times to poll, at 1 ms intervals, for aborted tasks to close their sockets.
 const CLOSE_POLLS_MAX: usize = 1000;
@@ -61,7 +63,7 @@ struct Endpoint {
 /// A listening socket and its endpoint.
 pub(crate) struct Bound {
     endpoint: Endpoint,
-    listener: TcpListener,
+    listener: Socket,
 }
 
 /// Why an address cannot be bound.
@@ -105,7 +107,7 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
 ///
 /// # Errors
 /// Fails if an address cannot be bound. The message names it and suggests a fix.
-pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, ServerError> {
+pub(crate) fn bind(config: &Config, passed: Vec<Socket>) -> Result<Vec<Bound>, ServerError> {
     let kind = |address: SocketAddr| {
         [PortKind::Tls, PortKind::Http]
             .into_iter()
@@ -130,7 +132,7 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
 }
 
 /// Binds whichever configured addresses are free, since systemd may hold the rest.
-pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>, ServerError> {
+pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, Socket)>, ServerError> {
     let fixed = endpoints(config)?.into_iter().filter(|endpoint| endpoint.address.port() != 0);
     Ok(fixed.filter_map(|endpoint| Some((endpoint.kind, bind_one(endpoint, config).ok()?))).collect())
 }
@@ -149,11 +151,11 @@ fn bind_all(wanted: &[Endpoint], config: &Config, reports_overlap: bool) -> Resu
     Ok(all)
 }
 
-fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, BindError> {
+fn bind_one(endpoint: Endpoint, config: &Config) -> Result<Socket, BindError> {
     let address = endpoint.address;
     let setting = endpoint.kind.setting();
     let options = ListenOptions { backlog: config.tcp_backlog, only_v6: endpoint.only_v6 };
-    let listener = Host::listen(address, options).map_err(|error| BindError {
+    let listener = Runtime::listen(address, options).map_err(|error| BindError {
         text: match error.kind() {
             io::ErrorKind::AddrInUse => {
                 failure!(
@@ -172,11 +174,11 @@ fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, BindErro
 }
 
 /// Sets the firewall mark (`SO_MARK`) on a listener and its connections.
-fn set_mark(listener: &TcpListener, mark: u32) -> Result<(), ServerError> {
+fn set_mark(listener: &Socket, mark: u32) -> Result<(), ServerError> {
     if mark == 0 {
         return Ok(());
     }
-    let marked = Host::set_mark(listener, mark);
+    let marked = listener.set_mark(mark);
     marked.map_err(|error| failure!("socket-mark-id {mark}: {error}; this requires Linux and CAP_NET_ADMIN"))
 }
 
@@ -361,7 +363,7 @@ fn close(old: &mut Vec<Acceptor>) {
     let is_open = || old.iter().any(|acceptor| !acceptor.task.is_finished());
     run_blocking(|| {
         for _ in (0..CLOSE_POLLS_MAX).take_while(|_| is_open()) {
-            HostEnv.sleep(POLL_INTERVAL);
+            Env::current().sleep(POLL_INTERVAL);
         }
     });
     old.clear();

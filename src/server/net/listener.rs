@@ -16,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::node::serve_client;
 use crate::Server;
-use crate::host::{Host, Runtime, accept_each};
 use aidb_consensus::runtime::Listener;
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::accept_each;
 
 pub(super) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is \
@@ -122,7 +122,7 @@ pub(super) fn begin<IO>(
             if let Login::Certified(user) = login {
                 registration.client.set_certified_user(user);
             }
-            Host::spawn("session", serve_client(server.clone(), registration, stream));
+            Runtime::spawn("session", serve_client(server.clone(), registration, stream));
         }
     }
 }
@@ -130,7 +130,7 @@ pub(super) fn begin<IO>(
 /// Sends an error and closes the connection.
 pub(super) fn refuse<IO: AsyncWrite + Send + Unpin + 'static>(server: &Server, mut stream: IO, why: &'static [u8]) {
     server.stats.rejected.add(1);
-    Host::spawn("refuse", async move {
+    Runtime::spawn("refuse", async move {
         // The reply fits in a new socket's send buffer, so this write never waits for the peer.
         let _ = stream.write_all(why).await;
         let _ = stream.shutdown().await;

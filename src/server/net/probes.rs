@@ -11,9 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::endpoints::{PortKind, bind_free};
 use crate::config::Config;
 use crate::error::ServerError;
-use crate::host::{Task, TcpStream, sleep};
 use crate::http;
 use crate::storage::loading::REFUSAL;
+use aidb_consensus::runtime::Stream;
+use aidb_consensus::runtime::tasks::{Task, sleep};
 
 /// The tasks that accept probe connections.
 pub(crate) struct Probes(Vec<Task>);
@@ -42,7 +43,7 @@ impl Probes {
     }
 }
 
-async fn answer(kind: PortKind, mut stream: TcpStream, why: String) {
+async fn answer(kind: PortKind, mut stream: Stream, why: String) {
     match kind {
         PortKind::Http => http::serve_unready(stream, &why).await,
         PortKind::Plain => {

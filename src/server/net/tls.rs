@@ -15,9 +15,10 @@ use tokio_rustls::server::TlsStream;
 use super::certified_user;
 use super::listener::{self, Login};
 use crate::Server;
-use crate::host::{Host, Runtime, TcpStream, timeout};
 use crate::tls::reason;
+use aidb_consensus::runtime::tasks::timeout;
 use aidb_consensus::runtime::{Listener, Replayed};
+use aidb_consensus::runtime::{Runtime, Stream};
 
 /// The timeout for a client's first bytes, and again for the handshake itself.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,10 +29,10 @@ const FIRST_BYTES_MAX: usize = 4096;
 const PLAINTEXT_ERROR: &[u8] = b"-ERR this port speaks TLS\r\n";
 
 /// Spawns a task to run the TLS handshake for a new connection.
-pub(crate) fn welcome<L: Listener<Stream = TcpStream>>(
+pub(crate) fn welcome<L: Listener<Stream = Stream>>(
     server: &Arc<Server>,
     listener: &L,
-    stream: TcpStream,
+    stream: Stream,
     peer: SocketAddr,
 ) {
     let admitted = listener::admit(server, listener, &stream, peer);
@@ -41,7 +42,7 @@ pub(crate) fn welcome<L: Listener<Stream = TcpStream>>(
     }
 
     let server = server.clone();
-    Host::spawn("handshake", async move {
+    Runtime::spawn("handshake", async move {
         let result = tokio::select! {
             biased;
             () = server.stopping.wait() => return,
@@ -64,7 +65,7 @@ pub(crate) fn welcome<L: Listener<Stream = TcpStream>>(
     });
 }
 
-async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStream<Replayed<TcpStream>>> {
+async fn handshake(server: &Server, mut stream: Stream) -> io::Result<TlsStream<Replayed<Stream>>> {
     let mut first = Vec::with_capacity(FIRST_BYTES_MAX);
     if timeout(HANDSHAKE_TIMEOUT, stream.read_buf(&mut first)).await?? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -85,7 +86,7 @@ fn login_of<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Login> {
 }
 
 /// Sends a plaintext error to a client that connected without TLS.
-async fn reply_in_plaintext(mut stream: TcpStream) -> io::Error {
+async fn reply_in_plaintext(mut stream: Stream) -> io::Error {
     let _ = stream.write_all(PLAINTEXT_ERROR).await;
     let _ = stream.shutdown().await;
     io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS")

@@ -12,10 +12,9 @@ use crate::Server;
 use crate::config::value::FileMode;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::os::umask;
 use aidb_consensus::runtime::takes_reserved;
-use aidb_engine::env::{Disk, Env, read_file};
+use aidb_env::{Env, read_file};
 
 /// A listening Unix socket.
 pub(crate) struct Local {
@@ -29,7 +28,7 @@ impl Drop for Local {
     fn drop(&mut self) {
         if self.owns_file {
             // Ignore the result: the file may already have been removed.
-            let _ = HostEnv.disk().remove(&self.path);
+            let _ = Env::current().disk().remove(&self.path);
         }
     }
 }
@@ -53,7 +52,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
         return Ok(None);
     }
 
-    let path = HostEnv.disk().absolute(Path::new(&name));
+    let path = Env::current().disk().absolute(Path::new(&name));
     remove_stale_socket(&path)?;
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
@@ -77,7 +76,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
 /// Resolves a group name or numeric group ID.
 fn group_id(group: &str) -> Result<Gid, ServerError> {
     const GROUPS: &str = "/etc/group";
-    let groups = read_file(HostEnv.disk(), Path::new(GROUPS)).unwrap_or_default();
+    let groups = read_file(Env::current().disk(), Path::new(GROUPS)).unwrap_or_default();
     let groups = String::from_utf8_lossy(&groups);
     // Each line has the form `name:password:gid:members`.
     let listed = groups.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':')?.split(':').nth(1));
@@ -97,7 +96,7 @@ fn remove_stale_socket(path: &Path) -> Result<(), ServerError> {
             "{name} is already in use: another server listens there; stop it or choose another unixsocket"
         ));
     }
-    HostEnv.disk().remove(path).map_err(|error| failure!("cannot remove the socket {name}: {error}"))
+    Env::current().disk().remove(path).map_err(|error| failure!("cannot remove the socket {name}: {error}"))
 }
 
 /// Accepts connections until the server stops.

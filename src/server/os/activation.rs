@@ -11,12 +11,12 @@ use listenfd::ListenFd;
 use tokio::net::UnixListener;
 
 use crate::error::{ServerError, failure};
-use crate::host::{Host, Runtime, TcpListener};
+use aidb_consensus::runtime::{Runtime, Socket};
 
 /// Sockets inherited from systemd.
 #[derive(Default)]
 pub(crate) struct Passed {
-    pub(crate) tcp: Vec<TcpListener>,
+    pub(crate) tcp: Vec<Socket>,
     pub(crate) unix: Vec<UnixListener>,
 }
 
@@ -41,7 +41,7 @@ impl Passed {
             socket.set_nonblocking(true)?;
             self.unix.push(UnixListener::from_std(socket)?);
         } else if let Some(socket) = sockets.take_tcp_listener(index)? {
-            self.tcp.push(Host::inherit(socket.into())?);
+            self.tcp.push(Runtime::inherit(socket.into())?);
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::system_memory;
 use crate::config::{Config, setting};
-use crate::host::HostEnv;
 use aidb_engine::base::memory_pool::ProcessMemory;
+use aidb_env::Env;
 
 /// Minimum dataset size for huge pages, which cost a few megabytes and do not help small datasets.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
@@ -119,7 +119,7 @@ pub(crate) fn process_memory(limit: u64) -> Option<ProcessMemory> {
 
 /// Returns the resident memory that is not backed by files.
 fn anonymous_bytes() -> Option<usize> {
-    let text = system_memory::text(&HostEnv, Path::new("/proc/self/statm"))?;
+    let text = system_memory::text(&Env::current(), Path::new("/proc/self/statm"))?;
     let pages = |field: usize| text.split_whitespace().nth(field)?.parse::<usize>().ok();
     Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size())
 }

@@ -27,8 +27,8 @@ use super::umask;
 use crate::config::external::DAEMON_ENV_VAR;
 use crate::config::value::Supervisor;
 use crate::config::{Config, setting};
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
+use aidb_env::Mutex;
+use aidb_env::{Env, OpenMode, write_file_atomic};
 
 /// The environment variable that holds the supervisor's socket path.
 const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";
@@ -48,7 +48,8 @@ struct LogFile {
 impl LogFile {
     fn append(&self, line: &[u8]) -> std::io::Result<()> {
         let _guard = self.write_lock.lock();
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let file = match disk.open(&self.path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 disk.open(&self.path, OpenMode::CreateNew).inspect(|_| umask::exempt(&self.path, 0o666))?
@@ -140,7 +141,7 @@ pub fn begin_log(config: &Config) -> Result<(), String> {
         init_stderr_log(&config.loglevel, syslog);
         return Ok(());
     }
-    let file = LogFile { path: HostEnv.disk().absolute(Path::new(&name)), write_lock: Mutex::new(()) };
+    let file = LogFile { path: Env::current().disk().absolute(Path::new(&name)), write_lock: Mutex::new(()) };
     file.append(b"").map_err(|error| format!("cannot write the log to {name}: {error}; see logfile"))?;
     begin(&config.loglevel, BoxMakeWriter::new(file), false, syslog);
     Ok(())
@@ -198,9 +199,10 @@ impl Service {
     /// Reports readiness. Call this once the server accepts clients and has printed its addresses.
     pub(crate) fn begin(config: &Config) -> Service {
         let name = config.value(setting::PIDFILE);
-        let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
+        let path = (!name.is_empty()).then(|| Env::current().disk().absolute(Path::new(&name)));
         let pid_file = path.filter(|path| {
-            let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
+            let written =
+                write_file_atomic(Env::current().disk(), path, format!("{}\n", std::process::id()).as_bytes());
             let written = written.map(|()| umask::exempt(path, 0o666));
             written.inspect_err(|error| tracing::warn!(path = %name, %error, "cannot write the pidfile")).is_ok()
         });
@@ -229,7 +231,7 @@ impl Drop for Service {
     fn drop(&mut self) {
         if let Some(path) = &self.pid_file {
             // Ignore the result: the file may already have been removed.
-            let _ = HostEnv.disk().remove(path);
+            let _ = Env::current().disk().remove(path);
         }
     }
 }

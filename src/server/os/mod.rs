@@ -9,4 +9,4 @@ mod syslog;
 pub(crate) mod umask;
 pub(crate) mod version;
 
-pub(crate) use aidb_engine::env::memory_limit as system_memory;
+pub(crate) use aidb_env::memory_limit as system_memory;

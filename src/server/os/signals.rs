@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 use crate::config::setting;
 use crate::config::value::Setting;
 use crate::error::{ServerError, failure};
-use crate::host::{Host, Runtime};
+use aidb_consensus::runtime::Runtime;
 use aidb_consensus::runtime::Signal;
 
 /// Receives the process's signals.
@@ -13,7 +13,7 @@ pub(crate) struct Signals(mpsc::UnboundedReceiver<Signal>);
 
 impl Signals {
     pub(crate) fn listen() -> Result<Signals, ServerError> {
-        Host::signals().map(Signals).map_err(|error| failure!("cannot listen for signals: {error}"))
+        Runtime::signals().map(Signals).map_err(|error| failure!("cannot listen for signals: {error}"))
     }
 
     /// Waits for a shutdown signal, and returns the setting that holds its shutdown options.

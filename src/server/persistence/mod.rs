@@ -23,7 +23,7 @@ pub use aidb_redis::persistence::rdb::DatabaseData;
 pub use config::PersistenceConfig;
 
 use crate::error::AikvError;
-use crate::host::HostEnv;
+use aidb_env::Env;
 use aidb_redis::persistence::{append_only, rdb};
 use std::path::Path;
 
@@ -35,7 +35,7 @@ use std::path::Path;
 /// # Durability
 /// The file survives a power loss once this returns. At any time, `path` is either the old file or the new one.
 pub fn save_rdb(path: impl AsRef<Path>, databases: &[DatabaseData]) -> Result<(), AikvError> {
-    rdb::save_strings(&HostEnv, path.as_ref(), databases).map_err(AikvError::Persistence)
+    rdb::save_strings(&Env::current(), path.as_ref(), databases).map_err(AikvError::Persistence)
 }
 
 /// Loads an RDB file written by [`save_rdb`] or by any Redis server, skipping expired keys.
@@ -44,7 +44,7 @@ pub fn save_rdb(path: impl AsRef<Path>, databases: &[DatabaseData]) -> Result<()
 /// The file is missing or corrupt, or contains anything but strings with UTF-8 keys. The server and `aidb import` read
 /// all other data.
 pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>, AikvError> {
-    rdb::load_strings(&HostEnv, path.as_ref()).map_err(AikvError::Persistence)
+    rdb::load_strings(&Env::current(), path.as_ref()).map_err(AikvError::Persistence)
 }
 
 /// Reads a log's commands as argument lists. An incomplete command or transaction at the end is skipped.
@@ -52,12 +52,12 @@ pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>, AikvError> 
 /// # Errors
 /// The log is missing or corrupt, or an argument is not valid UTF-8.
 pub fn load_aof(path: impl AsRef<Path>) -> Result<Vec<Vec<String>>, AikvError> {
-    append_only::load_aof(&HostEnv, path).map_err(AikvError::Persistence)
+    append_only::load_aof(&Env::current(), path).map_err(AikvError::Persistence)
 }
 
 /// A thread-safe writer that appends commands to a file.
 #[derive(Debug)]
-pub struct AofWriter(append_only::AofWriter<HostEnv>);
+pub struct AofWriter(append_only::AofWriter);
 
 impl AofWriter {
     /// Opens or creates the log at `path` for appending, truncating any torn tail.
@@ -65,7 +65,7 @@ impl AofWriter {
     /// # Errors
     /// The log is corrupt, or an I/O error.
     pub fn new(path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter, AikvError> {
-        append_only::AofWriter::open_in(HostEnv, path, policy).map(AofWriter).map_err(AikvError::Persistence)
+        append_only::AofWriter::open_in(Env::current(), path, policy).map(AofWriter).map_err(AikvError::Persistence)
     }
 
     /// Appends a command, which is as durable as the [policy](AofSyncPolicy) says.

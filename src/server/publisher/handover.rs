@@ -16,8 +16,7 @@ use std::time::Duration;
 use super::Publisher;
 use crate::clients::Client;
 use crate::clients::pubsub::{ChannelKind, PubSub};
-use crate::host::HostEnv;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 
 impl Publisher {
     /// Returns whether the term with this `opening` has ended, and all of its messages are in the clients' outboxes.
@@ -60,7 +59,7 @@ impl Publisher {
     /// Drops the history if it is older than `age`.
     pub(crate) fn expire_history(&self, age: Duration) {
         if let Some(mut history) = self.history.as_ref().map(|history| history.lock())
-            && history.since.is_some_and(|since| HostEnv.now().since(since) > age)
+            && history.since.is_some_and(|since| Env::current().now().since(since) > age)
         {
             history.discard();
         }

@@ -9,10 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clients::pubsub::{ChannelKind, Message};
-use crate::host::HostEnv;
 use aidb_engine::base::memory_pool::Reservation;
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::{Env, Mono};
 use aidb_redis::command::glob;
 
 const BYTES_MAX: usize = 16 << 20;
@@ -44,7 +43,7 @@ impl TermHistory {
         if opening > self.opening {
             self.discard();
             self.opening = opening;
-            self.since = Some(HostEnv.now());
+            self.since = Some(Env::current().now());
         }
         if self.since.is_none() {
             return;

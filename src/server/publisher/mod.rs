@@ -15,12 +15,11 @@ use crate::clients::Clients;
 use crate::clients::notify::Notifier;
 use crate::clients::pubsub::{ChannelKind, Message};
 use crate::clustering::Cluster;
-use crate::host::{HostEnv, Mutex};
 use crate::storage::backend::Backend;
 use crate::storage::leadership::LeaderTerm;
 use crate::storage::syncer::Syncer;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::Plan;
 use aidb_redis::command::db::Notice;
 use history::TermHistory;
@@ -117,7 +116,7 @@ impl Publisher {
             }
             // A master's message has no reply that counts subscribers, so those that arrive later may still get it.
             let replayed = (author == SERVER).then_some(text);
-            planted!(HostEnv, "resume_subscriber_uncounted" => let replayed = Some(text));
+            planted!("resume_subscriber_uncounted" => let replayed = Some(text));
             history.record(current, kind, channel, replayed);
         }
         self.pass_on(kind, channel, text);
@@ -139,7 +138,7 @@ impl Publisher {
     /// Requests a sync if the replication stream is waiting for one. Under `appendfsync always` only client writes
     /// trigger syncs, so pings, messages and expirations would otherwise be delayed.
     pub(crate) fn sync_for_replicas(&self) {
-        planted!(HostEnv, "server_stream_unsynced" => return);
+        planted!("server_stream_unsynced" => return);
         if self.notifier.settings.syncs_always() && self.backend.databases().stream().awaits_sync() {
             self.syncer.tick();
         }
@@ -166,7 +165,7 @@ impl Publisher {
             }
         }
 
-        planted!(HostEnv, "cluster_event_before_commit" => return self.send(&posts));
+        planted!("cluster_event_before_commit" => return self.send(&posts));
         match &self.cluster {
             _ if posts.is_empty() => {}
             Some(_) => self.outbox.lock().push(author, Some(self.source(group)), posts),
@@ -202,7 +201,7 @@ impl Publisher {
         for Post { origin, message: Message { kind, channel, text } } in posts {
             if let Some(history) = &mut history {
                 let may_replay = *origin != Origin::Client;
-                planted!(HostEnv, "resume_subscriber_uncounted" => let may_replay = true);
+                planted!("resume_subscriber_uncounted" => let may_replay = true);
                 history.record(self.opening(), *kind, channel, may_replay.then_some(text));
             }
             if *origin != Origin::Event {
@@ -220,7 +219,7 @@ impl Publisher {
     pub(crate) async fn confirm(&self, cluster: &Cluster, leads: &[(usize, LeaderTerm)], client: u64) -> Vec<usize> {
         let covered = self.covered(leads);
         let lost = cluster.confirm_writes(leads).await;
-        planted!(HostEnv, "cluster_messages_by_session" => if lost.is_empty() {
+        planted!("cluster_messages_by_session" => if lost.is_empty() {
             self.send(&self.outbox.lock().take_of(client));
             return lost;
         });

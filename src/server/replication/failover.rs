@@ -14,9 +14,9 @@ use std::time::Duration;
 use super::Replication;
 use super::replica::status::LinkState;
 use crate::clients::pause::{PauseCause, PauseScope};
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::{Env, Mono};
-use aidb_engine::planted;
+use aidb_env::Mono;
+use aidb_env::planted;
+use aidb_env::{Mutex, hooks};
 
 /// How long writers stay paused if no `TIMEOUT` is given.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -78,7 +78,7 @@ impl Failover {
 
     /// Records that the failover target has become the master.
     pub(super) fn note_accepted(&self) {
-        planted!(HostEnv, "server_failover_taken_back" => return);
+        planted!("server_failover_taken_back" => return);
         let mut step = self.0.lock();
         if let Step::Requested(plan) = &*step {
             *step = Step::Accepted(plan.clone());
@@ -170,7 +170,7 @@ impl Replication {
                 let mut replicas = self.replicas.positions().into_iter();
                 let is_candidate = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_candidate(host, *port));
-                planted!(self.env, "server_failover_to_lagging" =>
+                planted!("server_failover_to_lagging" =>
                     let ready = plan.target.clone().map(|(host, port)| (host, port, written)).or(ready));
                 let target = match ready {
                     Some((host, port, _)) if is_drained => Some((host, port)),
@@ -179,12 +179,12 @@ impl Replication {
                 };
 
                 if let Some(target) = target {
-                    self.env.observe(&target);
-                    self.env.reached("server.failed_over");
+                    hooks::observe(&target);
+                    hooks::reached("server.failed_over");
                     tracing::info!(host = %target.0, port = %target.1, "failover: promoting the replica");
                     // The replica promotes itself even if this server has timed out, so give it time to answer.
                     let until = plan.until.map(|until| until.max(self.env.now().after(PROMOTION_TIMEOUT_MIN)));
-                    planted!(self.env, "server_handover_given_up_at_once" => let until = plan.until);
+                    planted!("server_handover_given_up_at_once" => let until = plan.until);
                     *self.failover.0.lock() = Step::InProgress(FailoverPlan { until, ..plan });
                     if let Err(error) = self.follow(Some(target)) {
                         self.abort_failover(&error.reason());

@@ -36,12 +36,13 @@ use crate::clustering::Cluster;
 use crate::config::Config;
 use crate::config::settings::Settings;
 use crate::error::ServerError;
-use crate::host::{HostEnv, Latch};
 use crate::metrics::stats::Stats;
 use crate::publisher::Publisher;
 use crate::storage::backend::Backend;
 use crate::table::CommandTable;
 use crate::tls::Tls;
+use aidb_consensus::runtime::tasks::Latch;
+use aidb_env::Env;
 use aidb_redis::command::db::FindCommand;
 use failover::Failover;
 use master::replicas::Replicas;
@@ -54,7 +55,7 @@ pub(crate) mod replica;
 
 /// The server's master-side and replica-side replication state.
 pub(crate) struct Replication {
-    env: HostEnv,
+    env: Env,
     commands: &'static CommandTable,
     /// Looks up a data command in `commands`.
     find_data: FindCommand,
@@ -90,7 +91,7 @@ impl Replication {
         stopping: Arc<Latch>,
     ) -> Replication {
         Replication {
-            env: HostEnv,
+            env: Env::current(),
             commands: publisher.backend.scripts.names.table,
             find_data,
             settings: publisher.notifier.settings.clone(),

@@ -6,9 +6,10 @@
 //! nothing, so the wait then takes its full time.
 
 use super::subscribers::{KnownLeader, LeaderGuard, LeaderGuards};
-use crate::host::{Changes, Mutex};
+use aidb_consensus::runtime::tasks::Changes;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::NodeId;
+use aidb_env::Mutex;
+use aidb_env::NodeId;
 
 /// This node's resumable connections, and the nodes whose connections have all resumed.
 #[derive(Default)]

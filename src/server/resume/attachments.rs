@@ -17,11 +17,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
 use super::format::{ConnectionId, KILLED_PART};
-use crate::host::{Changes, HostEnv, Mutex};
+use aidb_consensus::runtime::tasks::Changes;
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::db::format::RECEIPT_KEYS;
 use aidb_redis::command::store::Store;
 
@@ -103,7 +103,7 @@ impl Attachments {
             let first_part = if record.is_killed.load(SeqCst) { KILLED_PART } else { KILLED_PART + 1 };
             let parts = first_part..=record.last_part.load(SeqCst);
             let is_gone = record.is_gone.load(SeqCst);
-            planted!(HostEnv, "resume_receipts_expire" => let is_gone = true);
+            planted!("resume_receipts_expire" => let is_gone = true);
             if !is_gone && !parts.is_empty() {
                 unattached.push(*id);
                 return true;
@@ -135,7 +135,7 @@ impl PendingAttachment {
     pub(crate) async fn fence(self, opening: u64) -> Option<Arc<Attachment>> {
         let PendingAttachment { id, number, record } = self;
         let attach = |record| Arc::new(Attachment { id, number, opening, record, acknowledged: AtomicU64::new(0) });
-        planted!(HostEnv, "resume_unfenced" => return Some(attach(record)));
+        planted!("resume_unfenced" => return Some(attach(record)));
         record.latest.fetch_max(number, SeqCst);
         record.changes.notify();
 

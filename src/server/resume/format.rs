@@ -55,7 +55,7 @@
 use std::collections::BTreeSet;
 
 use aidb_engine::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use aidb_redis::command::db::format::RECEIPT_KEYS;
 use aidb_redis::psync::ReplicationId;
 

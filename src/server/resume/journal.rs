@@ -19,11 +19,9 @@ use std::sync::Arc;
 
 use super::attachments::Attachment;
 use super::format::{KILLED_PART, Receipt, ResumePoint, put_segment, segment_bytes_until};
-use crate::host::HostEnv;
 use aidb_engine::base::Result;
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::db::{BlockedClient, WaiterReceipt};
 use aidb_redis::command::store::Store;
 use aidb_redis::command::{Batch, Message};
@@ -225,7 +223,7 @@ impl Journal {
     }
 
     /// Adds a receipt for the next `requests` requests to their batch. `unsent` ends with their replies.
-    pub(crate) fn add_receipt(&mut self, batch: &mut Batch<'_, HostEnv>, requests: usize, unsent: Option<&[u8]>) {
+    pub(crate) fn add_receipt(&mut self, batch: &mut Batch<'_>, requests: usize, unsent: Option<&[u8]>) {
         let part = Part { number: self.free_part(), answered: self.offset_after(requests) };
         let value = self.encode(part.answered, unsent).unwrap_or_else(|| Receipt::too_large(part.answered));
         batch.put_receipt(&self.attachment.claim_key(part.number), &value);
@@ -243,8 +241,8 @@ impl Journal {
 
     /// Prepares the receipt for a write that blocks after `requests` others. If its own batch stores a receipt too, the
     /// new one includes and replaces it.
-    pub(crate) fn add_waiter(&mut self, waiter: &BlockedClient<HostEnv>, requests: usize, unsent: Option<&[u8]>) {
-        planted!(HostEnv, "resume_waiter_unreceipted" => return);
+    pub(crate) fn add_waiter(&mut self, waiter: &BlockedClient, requests: usize, unsent: Option<&[u8]>) {
+        planted!("resume_waiter_unreceipted" => return);
         let part = Part { number: self.free_part(), answered: self.offset_after(requests + 1) };
         let start = self.encode(self.offset_after(requests), unsent);
         let attachment = self.attachment.clone();
@@ -287,7 +285,7 @@ impl Journal {
         }
 
         let backlog = &self.backlog[..];
-        planted!(HostEnv, "resume_reads_unreceipted" => let backlog = &[][..]);
+        planted!("resume_reads_unreceipted" => let backlog = &[][..]);
         let mut value = Receipt::begin(&self.state, segment_bytes);
         value.extend_from_slice(backlog);
         put_segment(&mut value, answered, replies);

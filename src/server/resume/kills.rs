@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use crate::clients::Client;
 use crate::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
-use crate::host::Mutex;
-use aidb_engine::env::Mono;
+use aidb_env::Mono;
+use aidb_env::Mutex;
 
 /// Maximum size of the remembered filters. The oldest are dropped first.
 const BYTES_MAX: usize = 256 << 10;

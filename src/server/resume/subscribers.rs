@@ -12,9 +12,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::host::{Changes, HostEnv, Instant, Mutex, timeout_at};
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::{Changes, Instant, timeout_at};
+use aidb_env::Mutex;
+use aidb_env::NodeId;
+use aidb_env::planted;
 
 /// How long a report holds unless it is repeated or withdrawn.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
@@ -69,7 +70,7 @@ impl MovingSubscribers {
 
     /// Returns whether a subscriber of this node has yet to resume in `term`, on the `leader` if that is known.
     pub(crate) fn has_own_before(&self, term: u64, leader: Option<NodeId>) -> bool {
-        planted!(HostEnv, "resume_settled_subscriber_awaited" => let leader = None);
+        planted!("resume_settled_subscriber_awaited" => let leader = None);
         // The term also rises without a leader change, when this node gains a replica.
         self.own.any(|attached| attached.term < term && Some(attached.node) != leader)
     }

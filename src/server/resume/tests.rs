@@ -9,9 +9,8 @@ use proptest::prelude::*;
 use super::attachments::Attachments;
 use super::format::*;
 use super::journal::Journal;
-use crate::host::HostEnv;
-use aidb_engine::env::NodeId;
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::NodeId;
 use aidb_redis::command::MemoryStore;
 use aidb_redis::command::store::Store;
 
@@ -145,7 +144,7 @@ proptest! {
     }
 }
 
-fn store_with(receipts: &[Vec<u8>]) -> MemoryStore<HostEnv> {
+fn store_with(receipts: &[Vec<u8>]) -> MemoryStore {
     let store = MemoryStore::new();
     let mut writes = WriteBatch::new();
     for (part, receipt) in (1..).zip(receipts) {

@@ -10,9 +10,8 @@ use mlua::{Lua, Table, Value, Variadic};
 use super::host::HostSlot;
 use super::sha1;
 use super::vm::{Control, Raised, define, number_at, script_line, text_of};
-use crate::host::HostEnv;
 use crate::table::REDIS_VERSION;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 
 type Args = Variadic<Value>;
 
@@ -33,7 +32,7 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
     })?;
 
     define(lua, host, "locate", locate)?;
-    define(lua, host, "clock", |_, ()| Ok(HostEnv.now().0 as f64 / 1e9))?;
+    define(lua, host, "clock", |_, ()| Ok(Env::current().now().0 as f64 / 1e9))?;
     let chances = control.clone();
     define(lua, host, "random", move |_, args: Args| random(&chances, &args))?;
     let seeds = control.clone();

@@ -21,8 +21,7 @@ use super::api::error_table;
 use super::reply::{self, ReplyWriter};
 use super::stack::{Item, Stack};
 use super::vm::{Control, ErrorReply, raise};
-use crate::host::HostEnv;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::{Env, Mono};
 use aidb_redis::resp::{Encoder, spell};
 
 /// A call's arguments, or an error reply if they are missing or invalid.
@@ -174,7 +173,7 @@ impl HostSlot {
     ) -> mlua::Result<()> {
         let slot = self.clone();
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
-            let now = HostEnv.now();
+            let now = Env::current().now();
             // SAFETY: Lua runs the hook between two instructions, when no other function uses the invocation.
             unsafe { slot.note_time(now) };
             check(lua, now)

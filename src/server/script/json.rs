@@ -16,7 +16,7 @@ use mlua::{Lua, Table, Value, Variadic};
 
 use super::native::{Call, Natives, Outcome, bad_argument};
 use super::vm::{Raised, define, number_at, type_name};
-use crate::host::Mutex;
+use aidb_env::Mutex;
 
 type Args = Variadic<Value>;
 

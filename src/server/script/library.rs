@@ -21,11 +21,11 @@ use super::Scripts;
 use super::body::FLAGS;
 use super::library_set::{Edit, Libraries};
 use super::vm::{Raised, Vm, define_with, text_of};
-use crate::host::{HostEnv, Mutex};
 use crate::words::split;
 use aidb_engine::base::ErrorKind;
 use aidb_engine::base::sort::SharedSort;
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::Mutex;
 use aidb_redis::command::db::format::{decode_library, function_keys};
 use aidb_redis::command::store::Store;
 use aidb_redis::command::{Databases, Failure};
@@ -79,7 +79,7 @@ impl Scripts {
         self.loaded_libraries()
     }
 
-    fn is_behind(&self, databases: &Databases<HostEnv>) -> bool {
+    fn is_behind(&self, databases: &Databases) -> bool {
         databases.library_changes() > self.loaded_changes.load(Ordering::Acquire)
     }
 
@@ -89,7 +89,7 @@ impl Scripts {
     }
 
     /// Makes [`libraries`](Self::libraries) reflect the changes that a master makes to `databases`.
-    pub(crate) fn follow(&self, databases: &Arc<Databases<HostEnv>>) {
+    pub(crate) fn follow(&self, databases: &Arc<Databases>) {
         self.replicated.get_or_init(|| Arc::downgrade(databases));
     }
 
@@ -97,13 +97,13 @@ impl Scripts {
     ///
     /// # Errors
     /// Fails on a storage error.
-    pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> aidb_engine::base::Result<()> {
+    pub(crate) fn open(&self, databases: &Databases) -> aidb_engine::base::Result<()> {
         let _guard = self.updating.lock();
         self.catch_up(databases)
     }
 
     /// The caller must hold `updating`.
-    fn catch_up(&self, databases: &Databases<HostEnv>) -> aidb_engine::base::Result<()> {
+    fn catch_up(&self, databases: &Databases) -> aidb_engine::base::Result<()> {
         let changes = databases.library_changes();
         self.load_from(databases.store())?;
         self.loaded_changes.store(changes, Ordering::Release);
@@ -159,12 +159,7 @@ impl Scripts {
     }
 
     /// Applies `change` atomically to both memory and the store. `in_transaction` is set if `EXEC` has admitted it.
-    pub(crate) fn change(
-        &self,
-        databases: &Databases<HostEnv>,
-        change: &Edit<'_>,
-        in_transaction: bool,
-    ) -> Result<(), Vec<u8>> {
+    pub(crate) fn change(&self, databases: &Databases, change: &Edit<'_>, in_transaction: bool) -> Result<(), Vec<u8>> {
         let _guard = self.updating.lock();
         let mut current = self.libraries.lock();
         let change = current.draft(false, change)?;

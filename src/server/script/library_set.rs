@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::library::{Function, Library, NOT_FOUND};
-use crate::host::HostEnv;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, Mono};
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::{Env, Mono};
 use aidb_redis::command::db::format::{encode_library, function_key};
 
 /// How long a cluster node treats a repeated library deletion as a success.
@@ -76,7 +75,7 @@ impl Libraries {
     /// Remembers which of the libraries that were loaded `before` are gone.
     pub(super) fn note_deletions(&mut self, before: &Libraries) {
         let gone = before.by_name.keys().filter(|name| !self.by_name.contains_key(*name));
-        let deleted = before.deleted.clone().into_iter().chain(gone.map(|name| (name.clone(), HostEnv.now())));
+        let deleted = before.deleted.clone().into_iter().chain(gone.map(|name| (name.clone(), Env::current().now())));
         self.deleted = deleted.filter(|(_, at)| is_recent(*at)).collect();
     }
 
@@ -198,7 +197,7 @@ impl Draft<'_> {
 }
 
 fn is_recent(time: Mono) -> bool {
-    HostEnv.now().since(time) < REPEAT_WINDOW
+    Env::current().now().since(time) < REPEAT_WINDOW
 }
 
 #[cfg(test)]

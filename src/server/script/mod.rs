@@ -50,10 +50,11 @@ use std::time::Duration;
 use crate::clients::Client;
 use crate::clients::pubsub::Message;
 use crate::clients::state_charge::ServerCharge;
-use crate::host::{Changes, HostEnv, Mutex};
 use crate::table::names::CommandNames;
 use crate::table::{HandlerId, Registered};
-use aidb_engine::env::{Env, Mono};
+use aidb_consensus::runtime::tasks::Changes;
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono};
 use aidb_redis::command::Databases;
 use aidb_redis::command::registry::WRITE;
 use aidb_redis::command::registry::tags::{CACHES_RESULT, PUBLISHES};
@@ -113,7 +114,7 @@ pub(crate) struct Scripts {
     /// Held while the libraries are changed or read from the store, so that neither undoes the other.
     updating: Mutex<()>,
     /// The databases in which a master may change the libraries.
-    replicated: OnceLock<Weak<Databases<HostEnv>>>,
+    replicated: OnceLock<Weak<Databases>>,
     /// How many of the databases' library changes have been loaded.
     loaded_changes: AtomicU64,
     pub(crate) idle: Mutex<Vec<Vm>>,
@@ -244,14 +245,14 @@ impl Scripts {
 
     /// Returns the minimum time until any script reaches `busy-reply-threshold`.
     pub(super) fn time_until_busy(&self) -> Duration {
-        let longest = self.running.lock().iter().map(|run| HostEnv.now().since(run.since)).max();
+        let longest = self.running.lock().iter().map(|run| Env::current().now().since(run.since)).max();
         self.threshold().saturating_sub(longest.unwrap_or_default())
     }
 
     /// Returns the BUSY error if a script has run for longer than `busy-reply-threshold`.
     pub(super) fn busy(&self) -> Option<&'static str> {
         let threshold = self.threshold();
-        let now = HostEnv.now();
+        let now = Env::current().now();
         let running = self.running.lock();
         running.iter().find(|run| now.since(run.since) >= threshold).map(|run| run.busy_text())
     }

@@ -18,8 +18,8 @@ use super::host::{HostSlot, closure};
 use super::json;
 use super::stack::{Item, Stack};
 use super::vm::{Control, PRELUDE_NAME};
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::Env;
+use aidb_env::Env;
+use aidb_env::Mutex;
 
 /// Maximum buffer capacity retained between calls.
 const RETAINED_BYTES_MAX: usize = 16 << 10;
@@ -74,7 +74,7 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
         let Scratch { control, slot, buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
         buffer.clear();
         let is_interrupted = &|| {
-            let now = HostEnv.now();
+            let now = Env::current().now();
             slot.note_time(now);
             control.is_over(now)
         };

@@ -16,11 +16,10 @@ use super::host::{CallError, Given, Host, Invocation, Words};
 use super::snapshot::ScriptSnapshot;
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
-use crate::host;
-use crate::host::{HostEnv, Runtime};
 use crate::table::{Dispatch, HandlerId, Registered};
-use aidb_engine::env::{Env, Mono};
-use aidb_engine::planted;
+use aidb_consensus::runtime::Runtime;
+use aidb_env::planted;
+use aidb_env::{Env, Mono};
 use aidb_redis::command;
 use aidb_redis::command::db::{Called, Ctx, bytes_of};
 use aidb_redis::command::model::failure::Stopped;
@@ -323,7 +322,7 @@ struct Calls<'a, 'c, 's, 'v> {
 
 impl Host for Calls<'_, '_, '_, '_> {
     fn call(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError> {
-        let began = HostEnv.now();
+        let began = Env::current().now();
         self.note_time(began);
         self.ctx.compact_undo();
         if self.end.is_some() || self.control.is_over(began) {
@@ -340,7 +339,7 @@ impl Host for Calls<'_, '_, '_, '_> {
     }
 
     fn reserve_reply(&mut self, bytes: usize) -> bool {
-        let now = HostEnv.now();
+        let now = Env::current().now();
         self.note_time(now);
         if self.control.is_over(now) {
             return false;
@@ -370,7 +369,7 @@ impl Host for Calls<'_, '_, '_, '_> {
         if time >= self.yields_after {
             self.list();
             // Repeat with backoff, because the runtime may not have had a spare thread.
-            host::Host::yield_thread();
+            Runtime::yield_thread();
             self.yields_after = 2 * time;
         }
     }
@@ -429,7 +428,7 @@ impl Calls<'_, '_, '_, '_> {
         }
 
         let rights = self.ctx.rights();
-        planted!(HostEnv, "acl_script_free" => let rights = None);
+        planted!("acl_script_free" => let rights = None);
         if let Some(rights) = rights {
             rights.check_call(command, args)?;
         }
@@ -455,7 +454,7 @@ impl Calls<'_, '_, '_, '_> {
 
         let db = self.ctx.db();
         let result = self.carry_out(command, args, out);
-        self.observe(command, args, db, HostEnv.now().since(began));
+        self.observe(command, args, db, Env::current().now().since(began));
         result
     }
 

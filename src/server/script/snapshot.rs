@@ -9,9 +9,8 @@ use std::sync::Arc;
 use super::Scripts;
 use super::body::Body;
 use super::library_set::{Edit, Libraries};
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::db::Ctx;
 
 const DIGEST_BYTES: usize = 40;
@@ -42,7 +41,7 @@ impl ScriptSnapshot {
 
     /// Returns the snapshot of the transaction that a command belongs to, if any.
     pub(super) fn of(ctx: &Ctx<'_>) -> Option<Arc<ScriptSnapshot>> {
-        planted!(HostEnv, "server_scripts_change_in_exec" => return None);
+        planted!("server_scripts_change_in_exec" => return None);
         ctx.pinned()?.downcast().ok()
     }
 

@@ -7,11 +7,10 @@ use crate::Server;
 use crate::auth::Principal;
 use crate::commands::{COMMANDS, SessionState, find_data};
 use crate::config::Config;
-use crate::host::HostEnv;
 use crate::storage::run::{Admission, Caller, CommandRun, Observers};
 use crate::table::Dispatch;
 use crate::table::request::Request;
-use aidb_engine::env::{Env, StdEnv};
+use aidb_env::Env;
 use aidb_redis::command::db::format::function_key;
 use aidb_redis::command::replica::{StreamApplier, Target};
 use aidb_redis::command::{Context, Plan, Replayer};
@@ -392,15 +391,15 @@ async fn command_log_includes_script_calls() {
     let dir = tempfile::tempdir().expect("a place for files");
     let file_name = "appendonly.aof".to_owned();
     let paths = LogPaths { data_dir: dir.path().to_path_buf(), dir_name: "log".to_owned(), file_name };
-    let files = Files::find(&StdEnv, &paths).expect("an empty directory");
+    let files = Files::find(&Env::current(), &paths).expect("an empty directory");
     let mut client = Client::start();
-    let log = CommandLog::open(StdEnv, paths, files, &Loaded::default()).expect("a free directory");
+    let log = CommandLog::open(Env::current(), paths, files, &Loaded::default()).expect("a free directory");
     client.server.backend.databases().change_log(|current| *current = Some(Arc::new(log)));
     client.eval(
         "redis.call('sadd', 's', 'a') redis.pcall('incr', 's') redis.call('spop', 's') redis.call('set', 'k', 1)",
     );
     client.eval("redis.call('set', 'gone', 1) error('no')");
-    let log = load_aof(&StdEnv, dir.path().join("log/appendonly.aof.1.incr.aof")).expect("a whole log");
+    let log = load_aof(&Env::current(), dir.path().join("log/appendonly.aof.1.incr.aof")).expect("a whole log");
     let lines: Vec<String> = log.iter().map(|command| command.join(" ")).collect();
     assert_eq!(lines.join(";"), "SELECT 0;MULTI;sadd s a;SREM s a;set k 1;EXEC");
 }
@@ -419,13 +418,13 @@ async fn script_failure_causes_are_distinguished() {
     let server = server(|_| {});
     let vm = server.scripts.vm().expect("memory for a state");
     vm.begin(1, None);
-    assert!(!vm.control.is_over(StdEnv.now()));
+    assert!(!vm.control.is_over(Env::current().now()));
     vm.control.end(End::Killed);
-    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::Killed);
+    assert!(vm.control.is_over(Env::current().now()) && vm.control.why() == End::Killed);
     vm.begin(1, Some(std::time::Duration::ZERO));
-    let began = StdEnv.now();
-    while StdEnv.now() == began {}
-    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::TimedOut);
+    let began = Env::current().now();
+    while Env::current().now() == began {}
+    assert!(vm.control.is_over(Env::current().now()) && vm.control.why() == End::TimedOut);
 }
 
 const LIBRARY: &str = "#!lua name=lib
@@ -497,7 +496,7 @@ async fn functions_go_from_server_to_server() {
     // In the form of Redis' append-only files.
     client.ask(&["function", "flush"]);
     let databases = client.server.backend.databases();
-    let mut replayer = Replayer::new(StdEnv, databases, 0);
+    let mut replayer = Replayer::new(Env::current(), databases, 0);
     replayer.command(&[b"FUNCTION", b"RESTORE", DUMPED, b"FLUSH"]).expect("a whole payload");
     assert!(databases.store().get(&function_key(b"lib")).expect("memory").is_some());
     replayer.command(&[b"FUNCTION", b"RESTORE", b"abc"]).expect_err("damaged");
@@ -583,7 +582,7 @@ async fn a_replica_calls_functions_as_soon_as_they_are_stored() {
     let mut stream = Vec::new();
     put_command(&mut stream, &[b"function".as_slice(), b"load", b"replace", library(2).as_bytes()]);
     let targets = [Target { group: 0, databases, term: databases.term() }];
-    let mut applier = StreamApplier::new(&HostEnv, 1, &targets, find_data).unwrap();
+    let mut applier = StreamApplier::new(&Env::current(), 1, &targets, find_data).unwrap();
     applier.take(&mut stream, &mut |_| Err("not a data command".to_owned())).unwrap();
     applier.commit(&mut |_, _| ()).unwrap();
     assert_eq!(Client::of(&server).ask(&["fcall_ro", "f", "0"]), ":2");

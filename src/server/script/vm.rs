@@ -21,12 +21,12 @@ use super::host::{HostSlot, Invocation};
 use super::library::Library;
 use super::native::{Natives, bad_argument};
 use super::{api, bits, json, msgpack, pack, standard};
-use crate::host::{HostEnv, Mutex};
 use crate::os::allocator;
 use aidb_engine::base::hash::{Map, scatter};
 use aidb_engine::base::memory_pool::ProcessMemory;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::{Env, Mono};
+use aidb_env::{Mutex, hooks};
 
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// The longest source that is compiled. Lua's lexer overflows an integer on a token of 1 GiB (CVE-2025-46819).
@@ -110,7 +110,7 @@ impl Control {
     fn begin(&self, seed: u64, time: Option<Duration>) {
         self.end.store(End::No as u8, Ordering::Relaxed);
         self.time.store(time.map_or(u64::MAX, |time| time.as_nanos() as u64), Ordering::Relaxed);
-        self.began.store(HostEnv.now().0, Ordering::Relaxed);
+        self.began.store(Env::current().now().0, Ordering::Relaxed);
         self.resp3.store(false, Ordering::Relaxed);
         self.is_starved.store(false, Ordering::Relaxed);
         self.random.store(seed, Ordering::Relaxed);
@@ -453,5 +453,5 @@ pub(super) fn hook_instructions() -> u32 {
 /// Returns a state's memory usage. This depends on the address space layout, so the simulator caps it to stay
 /// deterministic.
 fn counted_bytes(lua: &Lua) -> usize {
-    (lua.used_memory() as u64).min(HostEnv.limit("server.lua_bytes", u64::MAX)) as usize
+    (lua.used_memory() as u64).min(hooks::limit("server.lua_bytes", u64::MAX)) as usize
 }

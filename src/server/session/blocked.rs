@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::{Parked, Session};
 use crate::clients::call;
 use crate::commands::subscribe;
-use crate::host::{HostEnv, Instant};
 use crate::storage::run::BlockedRequest;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::Instant;
+use aidb_env::hooks;
+use aidb_env::planted;
 
 /// When a blocked request times out, if it ever does.
 #[derive(Clone, Copy)]
@@ -69,11 +69,11 @@ impl Session {
             notes.active = now;
         });
         let served = reply.is_some() || !self.server.backend.leave(&waiting);
-        planted!(HostEnv, "srv_served_taken_for_late" => let served = reply.is_some());
+        planted!("srv_served_taken_for_late" => let served = reply.is_some());
         let reply = match reply {
             Some(reply) => Some(reply),
             None if served => {
-                HostEnv.reached("server.served_at_timeout");
+                hooks::reached("server.served_at_timeout");
                 let reply = (&mut waiting.reply).await.ok();
                 self.state.gather();
                 reply
@@ -87,12 +87,12 @@ impl Session {
 
         // A resumable connection retries a request that has failed only because the leadership ended.
         if reply.as_ref().is_some_and(|reply| reply.is_ok() || self.transport.is_resumable()) {
-            HostEnv.reached("server.element_served");
+            hooks::reached("server.element_served");
             if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
                 && !binding.holds(cluster).await
             {
                 // The element served to the client may be lost.
-                HostEnv.reached("server.element_in_doubt");
+                hooks::reached("server.element_in_doubt");
                 return self.abandon();
             }
         }
@@ -201,7 +201,7 @@ impl Session {
         if let Some((command, denial)) = denied
             && self.server.backend.leave(waiting)
         {
-            HostEnv.reached("server.waiter_lost_rights");
+            hooks::reached("server.waiter_lost_rights");
             principal.note(denial, "toplevel", command, &args);
             let text = denial.reply(&principal.user, command);
             self.parked = Parked::No;

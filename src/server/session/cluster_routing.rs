@@ -32,13 +32,12 @@ use crate::clustering::Cluster;
 use crate::clustering::view::LeaseState;
 use crate::commands::{SessionState, integer, transaction};
 use crate::config::setting;
-use crate::host::HostEnv;
 use crate::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
 use crate::storage::run::BlockedRequest;
 use crate::table::request::Request;
 use crate::table::{Dispatch, Registered};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use aidb_redis::command::registry::tags::{
     CROSS_DATABASE, LOGIN, NEEDS_LEASE, NO_LEASE, RUNS_QUEUE, STOPS_SERVER, SUBSCRIPTION,
 };
@@ -273,7 +272,7 @@ impl PendingReplies {
             Some((lead, pin)) => {
                 self.leads.push((group, lead));
                 self.pins.push(pin);
-                planted!(HostEnv, "cluster_handover_unpinned" => self.pins.clear());
+                planted!("cluster_handover_unpinned" => self.pins.clear());
                 Ok(group)
             }
             None => {
@@ -462,18 +461,18 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
-        planted!(HostEnv, "cluster_read_unconfirmed" => self.replies.retain(|reply| reply.wrote));
+        planted!("cluster_read_unconfirmed" => self.replies.retain(|reply| reply.wrote));
         let lost = if self.replies.is_empty() {
             Vec::new()
         } else {
-            HostEnv.reached("server.confirming");
+            hooks::reached("server.confirming");
             server.publisher.confirm(cluster, &self.leads, state.client.id).await
         };
 
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
         if !lost.is_empty() {
-            HostEnv.reached(if is_unknown { "server.write_in_doubt" } else { "server.read_withdrawn" });
+            hooks::reached(if is_unknown { "server.write_in_doubt" } else { "server.read_withdrawn" });
         }
 
         let is_lost =
@@ -536,7 +535,7 @@ impl LeaderBinding {
     /// Waits for this term's writes to commit. Returns false if leadership was lost, in which case the write that
     /// served the blocked client may be lost too.
     pub(super) async fn holds(self, cluster: &Cluster) -> bool {
-        HostEnv.race_point();
+        hooks::race_point();
         cluster.confirm_writes(&[(self.group, self.lead)]).await.is_empty()
     }
 

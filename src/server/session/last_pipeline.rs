@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{Parked, Session};
 use crate::clients::Client;
-use crate::host::{HostEnv, Instant, timeout_at};
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::tasks::{Instant, timeout_at};
+use aidb_env::Env;
 
 /// The pause that ends a pipeline.
 const QUIET_TIME: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ pub(crate) struct LastPipeline {
 impl LastPipeline {
     /// Starts the time limit. There is nothing to wait for if the client is idle.
     pub(crate) fn begin(client: &Client, has_unanswered: bool) -> LastPipeline {
-        let is_idle = !has_unanswered && HostEnv.now().since(client.notes(|notes| notes.active)) >= QUIET_TIME;
+        let is_idle = !has_unanswered && Env::current().now().since(client.notes(|notes| notes.active)) >= QUIET_TIME;
         LastPipeline { deadline: Instant::now() + READING_TIME, is_over: is_idle }
     }
 

@@ -10,12 +10,10 @@
 
 use super::{KEPT_BYTES_MAX, Parked, READ_BYTES_BUSY, Session, execute};
 use crate::commands::{Flow, Wait, transaction};
-use crate::host::HostEnv;
 use crate::storage::footprint::Footprint;
 use crate::storage::pressure::{Demand, Grant};
 use crate::table::request::BATCH_BYTES_MAX;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::registry::tags::UNQUEUED;
 use aidb_redis::command::request_memory::SMALL_BYTES_MAX;
 
@@ -74,7 +72,7 @@ impl Session {
     #[inline]
     fn buffer_bytes(&self) -> usize {
         let reply_bytes = resident_bytes(self.state.out.len(), self.state.out.capacity()) + self.transport.held_bytes();
-        planted!(HostEnv, "server_replies_uncharged" => let reply_bytes = 0);
+        planted!("server_replies_uncharged" => let reply_bytes = 0);
         let bytes = self.request_bytes()
             + reply_bytes
             + self.backlog.list_bytes()

@@ -4,9 +4,9 @@ use super::tests::{Talk, server};
 use super::waiting_tests::Peer;
 use super::*;
 use crate::config::Config;
-use crate::host::sleep;
 use crate::storage::snapshots;
-use aidb_engine::env::{Disk, DiskFile, OpenMode};
+use aidb_consensus::runtime::tasks::sleep;
+use aidb_env::OpenMode;
 
 const MIB: usize = 1 << 20;
 
@@ -74,9 +74,9 @@ async fn concurrent_readers_stay_within_the_pool() {
 
     #[cfg(debug_assertions)]
     {
-        aidb_engine::env::plant("server_replies_uncharged");
+        aidb_env::testing::plant("server_replies_uncharged");
         assert!(unread_reply_bytes(&server_with_pool(8 * MIB - 1)).await >= 8 * MIB);
-        aidb_engine::env::plant("");
+        aidb_env::testing::plant("");
     }
 }
 

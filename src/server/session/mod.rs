@@ -58,12 +58,13 @@ use crate::Server;
 use crate::auth::Principal;
 use crate::clients::{Client, Registration, call};
 use crate::commands::{Flow, SessionState, Wait, subscribe, transaction};
-use crate::host::{Host, HostEnv, Runtime, timeout};
 use crate::replication::master::sender;
 use crate::replication::master::sender::SyncRequest;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::timeout;
 use aidb_engine::base::Error;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use aidb_redis::command::db::Observed;
 use aidb_redis::resp::{Limits, Parser, ProtocolError};
 use backlog::MessageBacklog;
@@ -188,7 +189,7 @@ impl Session {
                 if has_waited {
                     // The locks may now be reserved for the next session. Let it run before sending replies, so that
                     // the queue drains.
-                    Host::yield_now().await;
+                    Runtime::yield_now().await;
                 }
             }
 
@@ -197,7 +198,7 @@ impl Session {
             }
             if self.transport.is_streaming() {
                 // A fast peer never makes the session wait, so let others run between chunks.
-                Host::yield_now().await;
+                Runtime::yield_now().await;
             }
         }
     }
@@ -293,7 +294,7 @@ impl Session {
         if self.executor.needs_sync
             && let Err(error) = self.server.syncer.synced().await
         {
-            HostEnv.reached("server.writes_denied");
+            hooks::reached("server.writes_denied");
             self.executor.deny_writes(&self.server, &mut self.state, &error);
             if self.transport.is_resumable() {
                 // The receipts still have the original replies.
@@ -405,9 +406,9 @@ impl Session {
         let awaits_ack = matches!(self.parked, Parked::Ack(..));
         let reads = !self.ending && (!self.peer_closed || awaits_ack);
         let takes_mail = idle;
-        planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
-        planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
-        planted!(HostEnv, "srv_waits_without_mail" => if waits {
+        planted!("srv_waits_deaf" => let reads = reads && !waits);
+        planted!("srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
+        planted!("srv_waits_without_mail" => if waits {
             self.upkeep = Upkeep::default();
         });
         let calls = call::KILL
@@ -461,7 +462,7 @@ impl Session {
     fn take_output(&mut self) {
         // A closing session sends no messages, because their subscription's confirmation may have been withdrawn.
         let reviews_shards = !self.ending;
-        planted!(HostEnv, "server_message_after_withdrawal" => let reviews_shards = true);
+        planted!("server_message_after_withdrawal" => let reviews_shards = true);
         if reviews_shards && self.state.client.called(call::SHARD) != 0 {
             self.state.client.withdraw(call::SHARD);
             self.state.begin_reply();

@@ -20,7 +20,6 @@ use super::{CLOSE_TIME, Parked, Session, Transport};
 use crate::Server;
 use crate::clients::{Client, call};
 use crate::commands::{Flow, SessionState, Wait};
-use crate::host::{HostEnv, Instant, timeout, timeout_at};
 use crate::resume::KEPT_INPUT_BYTES_MAX;
 use crate::resume::format::{Blocked, OutputHead, SavedState};
 use crate::resume::journal::{Journal, unsent_bytes};
@@ -28,8 +27,9 @@ use crate::storage::leadership::{LeaderTerm, term_number};
 use crate::storage::run::BlockedRequest;
 use crate::table::request::{Request, Requests};
 use crate::table::{Dispatch, Registered};
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::{Instant, timeout, timeout_at};
+use aidb_env::planted;
+use aidb_env::{Env, NodeId, hooks};
 use aidb_redis::command::db::AttachmentEvent;
 use aidb_redis::command::registry::tags::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SUBSCRIPTION, TO_SHARD, UNREPEATABLE};
 use aidb_redis::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
@@ -67,11 +67,11 @@ where
     session.state.out.allow_deferring();
     session.note_batch();
     session.ending |=
-        is_resumed && session.server.recent_kills.match_resumed(&client, term_number(lead), HostEnv.now());
+        is_resumed && session.server.recent_kills.match_resumed(&client, term_number(lead), Env::current().now());
 
     let (mut reader, mut writer) = tokio::io::split(io);
     if let Some(replay) = replay {
-        HostEnv.observe(&AttachmentEvent::Resumed { replayed_bytes: replay.len() });
+        hooks::observe(&AttachmentEvent::Resumed { replayed_bytes: replay.len() });
         *session.state.out.buffer() = replay;
         session.take_output();
         // Ignore the result: a broken link fails the next write too.
@@ -171,7 +171,7 @@ pub(super) fn admit<'r>(
 }
 
 fn may_count_subscribers(command: &Registered) -> bool {
-    planted!(HostEnv, "resume_subscriber_uncounted" => return false);
+    planted!("resume_subscriber_uncounted" => return false);
     command.has(REACHES) || command.has(PUBSUB) && !command.has_tag(SUBSCRIPTION)
 }
 

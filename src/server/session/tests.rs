@@ -262,13 +262,13 @@ async fn replies_of_all_sizes_arrive_over_tls() {
     let server = server();
     let mut writer = Talk::begin(&server);
     for bug in ["", "tls_unflushed"] {
-        aidb_engine::env::plant(bug);
+        aidb_env::testing::plant(bug);
         let mut lost = 0;
         for len in (1..300_000).step_by(9_973) {
             writer.say(&format!("DEL value\nSETRANGE value {} x", len - 1));
             lost += usize::from(!arrives_over_tls(&server, len).await);
         }
-        aidb_engine::env::plant("");
+        aidb_env::testing::plant("");
         assert_eq!(lost > 0, !bug.is_empty(), "{lost} replies are lost with the bug \"{bug}\"");
     }
 }

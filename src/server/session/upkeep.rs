@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Parked, READ_BYTES_MIN, Session};
 use crate::config::setting;
-use crate::host::sleep;
+use aidb_consensus::runtime::tasks::sleep;
 use aidb_redis::resp::{Limits, Parser};
 
 const PERIOD: Duration = Duration::from_secs(1);

@@ -27,13 +27,13 @@ use crate::commands::task::Task;
 use crate::commands::wait::Copies;
 use crate::commands::{Wait, observe, task, transaction};
 use crate::error::ReplyError;
-use crate::host::{HostEnv, Instant, sleep, sleep_until, unblock};
 use crate::resume::attachments::Attachment;
 use crate::storage::lock_wait::Turn;
 use crate::storage::pressure::{Demand, Grant};
 use crate::storage::run::BlockedRequest;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::{Instant, sleep, sleep_until, unblock};
+use aidb_env::hooks;
+use aidb_env::planted;
 
 /// Minimum wait for locks before replying BUSY, so that briefly held locks do not cause that error.
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);
@@ -200,7 +200,7 @@ impl Session {
 
     /// Waits for the next request's locks. During a long wait, it sends the replies to earlier requests.
     pub(super) async fn wait_for_locks<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
-        HostEnv.reached("server.queued_for_locks");
+        hooks::reached("server.queued_for_locks");
         let client = self.state.client.clone();
         client.begin_key_wait(self.server.env.now());
 
@@ -227,7 +227,7 @@ impl Session {
         let Turn::Ticket(ticket) = &mut self.state.waited.turn else { return true };
         let scripts = &self.server.scripts;
         let kill = call::KILL;
-        planted!(HostEnv, "server_killed_client_goes_on" => let kill = 0);
+        planted!("server_killed_client_goes_on" => let kill = 0);
         loop {
             let time = if is_brief { Duration::ZERO } else { scripts.time_until_busy() };
             tokio::select! {
@@ -238,7 +238,7 @@ impl Session {
             }
 
             if let Some(text) = scripts.busy() {
-                HostEnv.reached("server.busy");
+                hooks::reached("server.busy");
                 self.state.waited.turn = Turn::Busy(text);
                 return true;
             }

@@ -7,6 +7,7 @@ use super::tests::{Talk, server};
 use super::*;
 use crate::clients::Client;
 use crate::table::request::BATCH_BYTES_MAX;
+use aidb_env::Env;
 use aidb_redis::command::{Batch, Context, Plan};
 
 /// A connection whose session runs as a task.
@@ -32,7 +33,7 @@ impl Peer {
     }
 
     async fn until_queued(&self) {
-        self.until(|client| client.key_wait(HostEnv.now()).is_some()).await;
+        self.until(|client| client.key_wait(Env::current().now()).is_some()).await;
     }
 
     /// Returns the next reply line, or an empty string if the connection has closed.
@@ -44,7 +45,7 @@ impl Peer {
 }
 
 /// Holds the key `report`, as a slow script does.
-fn hold_report<'s>(server: &'s Server, plan: &'s mut Plan) -> Batch<'s, HostEnv> {
+fn hold_report<'s>(server: &'s Server, plan: &'s mut Plan) -> Batch<'s> {
     plan.add_key(b"report");
     server.backend.databases().begin(plan, Context::default())
 }
@@ -119,9 +120,9 @@ async fn a_killed_worker_takes_no_job() {
         worker.until(Client::is_blocked).await;
 
         // The worker's session cannot run in between.
-        aidb_engine::env::plant(bug);
+        aidb_env::testing::plant(bug);
         let replies = operator.say(&format!("CLIENT KILL ID {}\nRPUSH jobs one\nDEL jobs", worker.client.id));
-        aidb_engine::env::plant("");
+        aidb_env::testing::plant("");
         assert_eq!(replies, format!(":1 :1 :{left} "));
     }
 }

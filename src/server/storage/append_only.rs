@@ -23,9 +23,9 @@ use aidb_redis::persistence::append_only::load::{LogEnd, TailPolicy};
 use super::dataset::Dataset;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::ServerError;
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, Mono};
+use aidb_env::{Condvar, Env, Mono};
+use aidb_env::{Mutex, hooks};
 use aidb_redis::command::append_only::LoadedLog;
 use aidb_redis::command::{Databases, append_only};
 use aidb_redis::persistence::append_only::{Files, LogPaths};
@@ -85,12 +85,12 @@ pub(crate) struct Report {
 
 /// Maintains the memory engine's append-only file.
 pub(crate) struct AppendOnlyLog {
-    env: HostEnv,
+    env: Env,
     paths: LogPaths,
     dataset: Arc<Dataset>,
-    databases: Arc<Databases<HostEnv>>,
+    databases: Arc<Databases>,
     work: Mutex<Work>,
-    closed: Condvar<HostEnv>,
+    closed: Condvar,
 }
 
 /// A job for the background thread.
@@ -120,9 +120,9 @@ impl AppendOnlyLog {
     /// Prepares the log for the empty `databases`. Nothing is written before
     /// [`begin_if_missing`](Self::begin_if_missing).
     pub(super) fn new(
-        env: HostEnv,
+        env: Env,
         config: &Config,
-        databases: Arc<Databases<HostEnv>>,
+        databases: Arc<Databases>,
         dataset: Arc<Dataset>,
     ) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
@@ -132,7 +132,7 @@ impl AppendOnlyLog {
             file_name: config.value(setting::APPENDFILENAME),
         };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        let closed = Condvar::<HostEnv>::default();
+        let closed = Condvar::default();
         Arc::new(AppendOnlyLog { env, paths, dataset, databases, work: Mutex::new(work), closed })
     }
 
@@ -181,7 +181,7 @@ impl AppendOnlyLog {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {
-            HostEnv.reached("server.append_only_torn");
+            hooks::reached("server.append_only_torn");
             let path = path.display();
             tracing::warn!(
                 %path,
@@ -190,7 +190,7 @@ impl AppendOnlyLog {
             );
         }
 
-        HostEnv.reached("server.append_only_loaded");
+        hooks::reached("server.append_only_loaded");
         tracing::info!(commands = %files.commands, dir = %paths.dir().display(), "loaded the append-only file");
         let mut work = self.work.lock();
         work.base_bytes = files.bytes;
@@ -389,7 +389,7 @@ impl AppendOnlyLog {
             match done {
                 Ok(bytes) => {
                     work.failed_at = None;
-                    HostEnv.reached("server.append_only_written");
+                    hooks::reached("server.append_only_written");
                     work.base_bytes = bytes;
                     if took.is_some() {
                         work.report = Report { last: took, count: work.report.count + 1, ..Report::default() };

@@ -21,17 +21,17 @@ use super::run::{BlockedRequest, CommandRun, RunReport, data_command, locked_out
 use super::syncer::Syncer;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, Mutex};
 use crate::metrics::latency::LatencyLog;
 use crate::metrics::stats::Stats;
 use crate::os::{allocator, system_memory};
 use crate::script::Scripts;
 use crate::table::request::Request;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Env, take_device_reads};
 use aidb_engine::lsm::set_aside::SetAside;
-use aidb_engine::lsm::{Engine, Options, Statistics};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, Options, Statistics};
+use aidb_env::planted;
+use aidb_env::{Env, take_device_reads};
+use aidb_env::{Mutex, hooks};
 use aidb_redis::command::db::{CommitFailure, Common, KeyLocks};
 use aidb_redis::command::eviction::MaxMemory;
 use aidb_redis::command::model::failure::Stopped;
@@ -45,9 +45,9 @@ use aidb_redis::resp::Encoder;
 /// All databases, over the chosen store.
 pub(crate) struct Backend {
     /// Each slot group's databases. A standalone server has one group.
-    groups: Vec<Arc<Databases<HostEnv>>>,
+    groups: Vec<Arc<Databases>>,
     /// The engine, unless the data is in memory.
-    engine: Option<Arc<EngineStore<HostEnv>>>,
+    engine: Option<Arc<EngineStore>>,
     pub(crate) dataset: Arc<Dataset>,
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
@@ -57,7 +57,7 @@ pub(crate) struct Backend {
     /// Total time spent in the syncer's syncs, in nanoseconds.
     pub(crate) sync_nanos: AtomicU64,
     /// A replica's corrupt files, quarantined until a full resync replaces them.
-    pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
+    pub(crate) aside: Mutex<Option<Arc<SetAside>>>,
     pub(crate) compaction: ManualCompaction,
     pub(super) resyncs: Resyncs,
     /// The process's memory limit at startup. Only set for the disk engine.
@@ -90,7 +90,7 @@ impl Backend {
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
             EngineKind::Memory => None,
-            EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(HostEnv, config)?))),
+            EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(Env::current(), config)?))),
         };
         if let Some(store) = &engine {
             store.engine().separate_chunks(CHUNK_BYTES);
@@ -98,7 +98,7 @@ impl Backend {
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),
             (None, Some(store)) => vec![store.clone()],
-            (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv).in_place())],
+            (None, None) => vec![Arc::new(MemoryStore::in_env(&Env::current()).in_place())],
         };
 
         let count = stores.len();
@@ -119,25 +119,25 @@ impl Backend {
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         for databases in &groups {
-            HostEnv.observe(databases);
+            hooks::observe(databases);
         }
 
         let databases = &groups[0];
         super::name_index::check_seal(databases, &config.data_dir);
         let dir = engine.as_ref().map(|_| config.data_dir.clone());
         databases.measure_free_bytes(move || match &dir {
-            Some(dir) => HostEnv.disk().free_space(dir).unwrap_or(u64::MAX),
-            None => system_memory::allowed_bytes(&HostEnv).unwrap_or(u64::MAX),
+            Some(dir) => Env::current().disk().free_space(dir).unwrap_or(u64::MAX),
+            None => system_memory::allowed_bytes(&Env::current()).unwrap_or(u64::MAX),
         });
-        let appending = AppendOnlyLog::new(HostEnv, config, databases.clone(), dataset.clone());
+        let appending = AppendOnlyLog::new(Env::current(), config, databases.clone(), dataset.clone());
         let has_own_engine = engine.is_some() && cluster.is_none();
-        let aside = has_own_engine.then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
+        let aside = has_own_engine.then(|| SetAside::of(Env::current(), &config.data_dir, &Options::default()));
         if let Some(store) = &engine {
             databases.protect_reserve_of(store.engine());
         }
 
         let budget = engine.as_ref().and_then(|store| store.engine().memory_budget());
-        let allowed_bytes = budget.and_then(|_| system_memory::allowed_bytes(&HostEnv));
+        let allowed_bytes = budget.and_then(|_| system_memory::allowed_bytes(&Env::current()));
         if let Some(bytes) = budget {
             budget::announce(config, Some(bytes as usize));
             budget::limit_threads(allowed_bytes);
@@ -242,7 +242,7 @@ impl Backend {
     }
 
     /// Takes the locks of a run.
-    fn hold(&self, run: &mut CommandRun<'_>, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, LockedOut> {
+    fn hold(&self, run: &mut CommandRun<'_>, plan: &mut Plan) -> Result<KeyLocks<'_>, LockedOut> {
         let databases = &self.groups[run.group];
         let mut busy = "";
         match &mut run.admission.turn {
@@ -257,7 +257,7 @@ impl Backend {
     /// needs more locks.
     fn attempt(
         &self,
-        held: KeyLocks<'_, HostEnv>,
+        held: KeyLocks<'_>,
         plan: &mut Plan,
         run: &mut CommandRun<'_>,
         count: usize,
@@ -292,13 +292,13 @@ impl Backend {
         report.ran_write_command = batch.ran_write_command();
         let reads_all = || run.requests[..report.requests].iter().any(|request| data_command(request).1.has(WHOLE));
         report.has_read_unsynced = batch.has_read_unsynced(reads_all);
-        planted!(HostEnv, "server_read_before_sync" => report.has_read_unsynced = false);
-        planted!(HostEnv, "server_idle_write_unsynced" => if report.ran_write_command {
+        planted!("server_read_before_sync" => report.has_read_unsynced = false);
+        planted!("server_idle_write_unsynced" => if report.ran_write_command {
             report.ran_write_command = false;
             report.has_read_unsynced = false;
         });
         if report.has_read_unsynced {
-            HostEnv.reached("server.read_awaits_sync");
+            hooks::reached("server.read_awaits_sync");
             run.hold_back_reads(&report);
         }
         if run.caller.journal.is_some() {
@@ -343,7 +343,7 @@ impl Backend {
 
     /// Returns a standalone server's databases. In a cluster, returns the first group's, which share their limits and
     /// counters with the other groups.
-    pub(crate) fn databases(&self) -> &Arc<Databases<HostEnv>> {
+    pub(crate) fn databases(&self) -> &Arc<Databases> {
         &self.groups[0]
     }
 
@@ -353,7 +353,7 @@ impl Backend {
     }
 
     /// Returns each slot group's databases.
-    pub(crate) fn groups(&self) -> &[Arc<Databases<HostEnv>>] {
+    pub(crate) fn groups(&self) -> &[Arc<Databases>] {
         &self.groups
     }
 
@@ -366,14 +366,14 @@ impl Backend {
     pub(crate) fn start_syncer(self: &Arc<Self>, latency: Arc<LatencyLog>) -> Result<Arc<Syncer>, ServerError> {
         let backend = self.clone();
         let sync = move || {
-            let began = HostEnv.now();
+            let began = Env::current().now();
             let synced = backend.sync();
-            let took = HostEnv.now().since(began);
+            let took = Env::current().now().since(began);
             latency.note("fsync", took);
             backend.sync_nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
             synced
         };
-        Syncer::start(&HostEnv, sync).map_err(|error| failure!("cannot start a thread: {error}"))
+        Syncer::start(&Env::current(), sync).map_err(|error| failure!("cannot start a thread: {error}"))
     }
 
     /// Makes everything committed so far survive a power loss.
@@ -415,7 +415,7 @@ impl Backend {
     #[inline]
     pub(crate) fn write_succeeded(&self) {
         if self.refuses_writes.load(Ordering::Relaxed) && self.refuses_writes.swap(false, Ordering::Relaxed) {
-            HostEnv.reached("server.writes_again");
+            hooks::reached("server.writes_again");
             tracing::warn!("the storage accepts writes again");
         }
     }
@@ -431,7 +431,7 @@ impl Backend {
 
     /// Returns whether the engine must be reopened before it accepts writes again.
     pub(crate) fn needs_restart(&self) -> bool {
-        self.engine().is_some_and(Engine::is_poisoned)
+        self.engine().is_some_and(DB::is_poisoned)
     }
 
     /// Returns whether the storage has refused the last write.
@@ -488,7 +488,7 @@ impl Backend {
         } else {
             MaxMemory { bytes: 0, ..config.max_memory() }
         });
-        let allowed_bytes = system_memory::allowed_bytes(&HostEnv);
+        let allowed_bytes = system_memory::allowed_bytes(&Env::current());
         self.process_limit.store(allowed_bytes.unwrap_or(0), Ordering::Relaxed);
         databases.set_collected_bytes_max(config.collected_bytes_max(allowed_bytes));
         databases.set_changed_bytes_max(config.changed_bytes_max(allowed_bytes));
@@ -527,7 +527,7 @@ impl Backend {
     }
 
     /// Gives the server's caches their shares of the engine's budget.
-    fn fit_caches(&self, store: &EngineStore<HostEnv>) {
+    fn fit_caches(&self, store: &EngineStore) {
         store.follow_engine();
         let bytes_max = store.engine().memory_budget().map(budget::companion_bytes_max);
         let bytes_max = bytes_max.map(|bytes| if self.are_caches_shrunk() { bytes / 8 } else { bytes });
@@ -590,17 +590,17 @@ impl Backend {
 
     /// Reclaims the disk space used by deleted data, blocking until done.
     pub(crate) fn free_deleted_space(&self) -> Result<()> {
-        self.engine().map_or(Ok(()), Engine::force_compaction)
+        self.engine().map_or(Ok(()), DB::force_compaction)
     }
 
     /// Returns the engine, if the data is on disk.
-    pub(crate) fn engine(&self) -> Option<&Engine<HostEnv>> {
+    pub(crate) fn engine(&self) -> Option<&DB> {
         self.engine.as_deref().map(EngineStore::engine)
     }
 
     /// Returns how long writes have waited for compactions and flushes since the start.
     pub(crate) fn stall_time(&self) -> Duration {
-        let statistics = self.engine().map(Engine::statistics);
+        let statistics = self.engine().map(DB::statistics);
         statistics.map_or(Duration::ZERO, |statistics| statistics.stall_delay_time + statistics.stall_stop_time)
     }
 

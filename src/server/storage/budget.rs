@@ -25,11 +25,11 @@
 
 use crate::config::{Config, EngineKind};
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Runtime};
 use crate::os::{allocator, system_memory};
-use aidb_engine::env::Env;
+use aidb_consensus::runtime::Runtime;
 use aidb_engine::lsm::{MEMORY_BYTES_MIN, Statistics};
-use aidb_engine::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 
 /// The smallest process memory limit that the disk engine supports.
 const ALLOWED_BYTES_MIN: u64 = 32 << 20;
@@ -78,7 +78,7 @@ impl Share {
 
 /// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
-    planted!(HostEnv, "server_budget_ignored" => return None);
+    planted!("server_budget_ignored" => return None);
     let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
     let of_process = allowed.map(|allowed| BUDGET.of(allowed.saturating_sub(PROGRAM_BYTES)));
     let bytes = of_setting.into_iter().chain(of_process).min()?;
@@ -113,7 +113,7 @@ pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
 /// Makes the allocator return free pages at once until the budget is [announced](announce). Recovery reads large log
 /// frames several times, and the memtables are mapped, so they cannot reuse the freed buffers.
 pub(crate) fn prepare_recovery(config: &Config) {
-    let budget = || budget_bytes(config, system_memory::allowed_bytes(&HostEnv));
+    let budget = || budget_bytes(config, system_memory::allowed_bytes(&Env::current()));
     if config.engine == EngineKind::Aidb
         && allocator::figures().is_some()
         && budget().is_some_and(|bytes| bytes < THRIFTY_BYTES_MAX)
@@ -138,7 +138,7 @@ pub(super) fn limit_threads(allowed: Option<u64>) {
     if let Some(bytes) = allowed
         && bytes < SMALL_PROCESS_BYTES_MAX
     {
-        Host::limit_threads((bytes / ALLOWED_BYTES_PER_THREAD) as usize, allocator::minimize_thread_retention);
+        Runtime::limit_threads((bytes / ALLOWED_BYTES_PER_THREAD) as usize, allocator::minimize_thread_retention);
     }
 }
 

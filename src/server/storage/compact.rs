@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::host::{Host, HostEnv, Mutex, Runtime};
+use aidb_consensus::runtime::Runtime;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::Mutex;
 
 /// The progress of the current or most recent compaction.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +43,7 @@ impl ManualCompaction {
     /// Returns false if a compaction is already running.
     pub(crate) fn start(
         &self,
-        engine: &Engine<HostEnv>,
+        engine: &DB,
         is_stopping: impl Fn() -> bool + Send + 'static,
         finish: impl FnOnce() + Send + 'static,
     ) -> bool {
@@ -56,7 +57,7 @@ impl ManualCompaction {
 
         let shared = self.0.clone();
         let engine = engine.clone();
-        Host::spawn_blocking("compact", move || {
+        Runtime::spawn_blocking("compact", move || {
             tracing::info!("COMPACT started");
             let compacted = engine.compact_in_steps(&mut |left_bytes| {
                 let mut progress = shared.lock();

@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 
+use aidb_env::Env;
 use aidb_redis::repository::key_rotation::uncovered_files;
 
 use super::backend::Backend;
 use crate::config::external::keys;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, Latch};
-use aidb_engine::lsm::Engine;
+use aidb_consensus::runtime::tasks::Latch;
+use aidb_engine::lsm::DB;
 
 /// Returns whether new files are encrypted. The key 0 stands for no encryption.
 fn encrypts(config: &Config) -> Result<bool, ServerError> {
-    Ok(keys(&HostEnv, &config.key_file)?.is_some_and(|keys| keys.current() != 0))
+    Ok(keys(&Env::current(), &config.key_file)?.is_some_and(|keys| keys.current() != 0))
 }
 
 /// Fails if the data is to be encrypted, but the directory has an RDB file or an append-only file.
@@ -35,13 +36,13 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ServerError> {
     ))
 }
 
-pub(crate) fn has_plaintext_tables(engine: &Engine<HostEnv>) -> bool {
+pub(crate) fn has_plaintext_tables(engine: &DB) -> bool {
     engine.statistics().keys.iter().any(|usage| usage.key == 0 && usage.tables > 0)
 }
 
 /// Starts `COMPACT` if the data is to be encrypted, but has files from before the key.
 pub(crate) fn encrypt_old_tables(backend: &Arc<Backend>, config: Arc<Config>, stopping: Arc<Latch>) {
-    let has_plaintext = |engine: &Engine<HostEnv>| engine.statistics().keys.iter().any(|usage| usage.key == 0);
+    let has_plaintext = |engine: &DB| engine.statistics().keys.iter().any(|usage| usage.key == 0);
     if encrypts(&config).unwrap_or(false) && backend.engine().is_some_and(has_plaintext) {
         tracing::info!("encrypting the data from before key-file was set");
         compact(backend, config, stopping);
@@ -58,9 +59,9 @@ pub(crate) fn compact(backend: &Arc<Backend>, config: Arc<Config>, stopping: Arc
 /// Drops the part of the backlog that has an old encryption key, and warns of files that the current key does not cover.
 fn finish_key_rotation(backend: &Backend, config: &Config) {
     let finish = || -> Result<_, ServerError> {
-        let Some(keys) = keys(&HostEnv, &config.key_file)? else { return Ok(Vec::new()) };
+        let Some(keys) = keys(&Env::current(), &config.key_file)? else { return Ok(Vec::new()) };
         backend.databases().drop_old_backlog_keys();
-        Ok(uncovered_files(&HostEnv, &config.data_dir, &keys)?)
+        Ok(uncovered_files(&Env::current(), &config.data_dir, &keys)?)
     };
     match finish() {
         Ok(files) => {

@@ -9,10 +9,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::host::{HostEnv, Latch, sleep};
 use crate::table::Registered;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::{Latch, sleep};
+use aidb_env::Env;
+use aidb_env::planted;
 use aidb_redis::command::registry::LOADING;
 use aidb_redis::command::registry::tags::NEEDS_DATA;
 
@@ -36,7 +36,7 @@ pub(crate) struct Loading {
 
 impl Loading {
     /// Begins a load. If `answers` is true, the server answers clients during the load.
-    pub(crate) fn begin(env: &HostEnv, answers: bool) -> Loading {
+    pub(crate) fn begin(env: &Env, answers: bool) -> Loading {
         Loading {
             answers,
             began_seconds: env.wall().0 / 1_000_000,
@@ -55,11 +55,11 @@ impl Loading {
 
     /// Returns a callback that [records](Self::note) restore progress and logs it periodically.
     pub(crate) fn reporter(&self) -> impl FnMut(u64, u64) {
-        let mut reported_at = HostEnv.now();
+        let mut reported_at = Env::current().now();
         move |done, total| {
             self.note(done, total);
-            if HostEnv.now().since(reported_at) >= REPORT_INTERVAL {
-                reported_at = HostEnv.now();
+            if Env::current().now().since(reported_at) >= REPORT_INTERVAL {
+                reported_at = Env::current().now();
                 tracing::info!(percent = %self.percent(), "loading the data");
             }
         }
@@ -85,7 +85,7 @@ impl Loading {
     /// Permanently blocks client access to the data, so that the process can exit immediately. Returns false if clients
     /// already have access.
     pub(crate) fn abandon(&self) -> bool {
-        planted!(HostEnv, "server_stop_after_load_drops_replies" => return true);
+        planted!("server_stop_after_load_drops_replies" => return true);
         !self.is_decided.swap(true, Ordering::AcqRel)
     }
 
@@ -118,7 +118,7 @@ mod tests {
     use crate::Server;
     use crate::config::Config;
     use aidb_consensus::runtime::Runtime;
-    use aidb_engine::env::{Disk, Env, StdEnv};
+    use aidb_env::Env;
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
@@ -139,7 +139,7 @@ mod tests {
             config.set(name, value).unwrap();
         }
 
-        let ran = crate::host::Host::run(2, async {
+        let ran = Runtime::run(2, async {
             let server = Server::open(config, Arc::default()).unwrap();
             let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
             for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {
@@ -152,7 +152,7 @@ mod tests {
             assert!(ask(client, "SET a 1").await.starts_with("-LOADING "));
             assert!(ask(client, "EXEC").await.starts_with("-EXECABORT "));
             assert!(ask(client, "INFO persistence").await.contains("\r\nloading:1\r\n"));
-            assert!(!server.saves.saves_at_end() && StdEnv.disk().list(dir.path()).unwrap().is_empty());
+            assert!(!server.saves.saves_at_end() && Env::current().disk().list(dir.path()).unwrap().is_empty());
             let server = server.loaded().unwrap();
             assert_eq!(ask(client, "PING").await, "+PONG\r\n");
             assert!(ask(client, "INFO persistence").await.contains("\r\nloading:0\r\n") && server.saves.saves_at_end());

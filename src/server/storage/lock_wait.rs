@@ -4,7 +4,6 @@
 //! waiting for a sync. It then queues for the locks and reruns all stages of the request, because permissions, pauses
 //! and leaders may have changed.
 
-use crate::host::HostEnv;
 use aidb_redis::command::db::{KeyLocks, Ticket};
 use aidb_redis::command::{Databases, Plan};
 
@@ -13,7 +12,7 @@ use aidb_redis::command::{Databases, Plan};
 pub(crate) enum Turn {
     #[default]
     None,
-    Ticket(Ticket<HostEnv>),
+    Ticket(Ticket),
     /// The wait failed with this error reply.
     Busy(&'static str),
 }
@@ -27,11 +26,7 @@ pub(crate) enum LockedOut {
 
 impl Turn {
     /// Acquires the locks for `plan` if they are free or reserved for this session.
-    pub(crate) fn hold<'d>(
-        &mut self,
-        databases: &'d Databases<HostEnv>,
-        plan: &mut Plan,
-    ) -> Result<KeyLocks<'d, HostEnv>, LockedOut> {
+    pub(crate) fn hold<'d>(&mut self, databases: &'d Databases, plan: &mut Plan) -> Result<KeyLocks<'d>, LockedOut> {
         let held = match std::mem::take(self) {
             Turn::None => databases.try_hold(plan),
             Turn::Ticket(ticket) => databases.redeem(ticket, plan),

@@ -29,11 +29,13 @@ use super::backend::Backend;
 use crate::clients::notify::Notifier;
 use crate::clients::pause::Pause;
 use crate::config::Config;
-use crate::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, sleep};
 use aidb_engine::base::{ErrorKind, Result};
-use aidb_engine::env::Env;
-use aidb_engine::lsm::{DiskLimit, Engine, Options};
-use aidb_engine::planted;
+use aidb_engine::lsm::{DB, DiskLimit, Options};
+use aidb_env::Env;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::Context;
 use aidb_redis::command::db::{DiskEviction, EvictionHand};
 use aidb_redis::command::eviction::{By, MaxMemory};
@@ -124,7 +126,7 @@ impl DiskQuota {
         let Some(engine) = self.backend.engine() else { return };
         self.backend.adopt_resync_limits(config);
         let limit = config.disk_limit();
-        planted!(HostEnv, "server_evicts_without_maxdisk" => let limit = limit.or(DiskLimit::new(1)));
+        planted!("server_evicts_without_maxdisk" => let limit = limit.or(DiskLimit::new(1)));
         let settings = limit.map(|limit| MaxMemory { bytes: limit.bytes(), ..config.max_memory() }).unwrap_or_default();
         if settings == self.state.lock().settings {
             return;
@@ -249,7 +251,7 @@ impl DiskQuota {
         }
 
         let quota = self.clone();
-        Host::spawn_blocking("evict", move || {
+        Runtime::spawn_blocking("evict", move || {
             let settings = quota.state.lock().settings;
             if let Err(error) = quota.run_round(settings) {
                 quota.state.lock().retry_at = Some(Instant::now() + RETRY_PAUSE);
@@ -291,7 +293,7 @@ impl DiskQuota {
         let may_retry = retry_at.is_none_or(|at| Instant::now() >= at);
         let mut excess_bytes = self.excess_bytes(engine, limit)?;
         if excess_bytes > 0 {
-            if !may_retry || self.pause.blocks_writes(&HostEnv) {
+            if !may_retry || self.pause.blocks_writes(&Env::current()) {
                 return Ok(());
             }
             if databases.exceeds_maxdisk() {
@@ -309,7 +311,7 @@ impl DiskQuota {
             return if may_retry && self.lacks_room() { engine.reclaim_wal() } else { Ok(()) };
         }
 
-        let context = || Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
+        let context = || Context { now_ms: Env::current().wall().millis(), seed: Env::current().rand_u64() };
         let headroom_bytes = (limit.bytes() / HEADROOM_PART).min(HEADROOM_BYTES_MAX);
         let bytes = limit.live_bytes().saturating_sub(headroom_bytes) + deleted_bytes;
         let round = DiskEviction::begin(databases, engine, MaxMemory { bytes, ..settings }, context())?;
@@ -336,7 +338,7 @@ impl DiskQuota {
     }
 
     /// Returns how far the flushed live data exceeds its share of `limit`.
-    fn excess_bytes(&self, engine: &Engine<HostEnv>, limit: DiskLimit) -> Result<u64> {
+    fn excess_bytes(&self, engine: &DB, limit: DiskLimit) -> Result<u64> {
         let databases = self.backend.databases();
         // A replica neither evicts nor rejects anything. It applies its master's evictions.
         if databases.follows() {
@@ -351,7 +353,7 @@ impl DiskQuota {
 
     /// Estimates how much flushed data has been deleted since. This takes I/O and the result only grows between two
     /// flushes, so an earlier estimate is reused if it reaches `needed_bytes`.
-    fn unflushed_garbage_bytes(&self, engine: &Engine<HostEnv>, needed_bytes: u64) -> u64 {
+    fn unflushed_garbage_bytes(&self, engine: &DB, needed_bytes: u64) -> u64 {
         let flushes = engine.flush_count();
         let (estimated_at, bytes) = self.state.lock().unflushed_garbage;
         let known_bytes = if estimated_at == flushes { bytes } else { 0 };
@@ -366,7 +368,7 @@ impl DiskQuota {
 
     /// Returns whether a round that began with `settings` may evict more keys.
     fn may_continue(&self, settings: MaxMemory) -> bool {
-        !self.pause.blocks_writes(&HostEnv) && self.state.lock().settings == settings
+        !self.pause.blocks_writes(&Env::current()) && self.state.lock().settings == settings
     }
 
     /// Starts or stops rejecting writes, unless the decision is based on outdated `settings`.
@@ -389,7 +391,7 @@ impl DiskQuota {
         tracing::warn!("maxdisk is reached and {why}: rejecting writes that add data");
     }
 
-    fn update_tolerance(&self, engine: &Engine<HostEnv>) {
+    fn update_tolerance(&self, engine: &DB) {
         // Eviction cannot free temporary data, so writers do not wait for it. The round reports any read error.
         let temporary_bytes = DiskEviction::temporary_bytes(self.backend.databases(), engine).unwrap_or(0);
         let pinned_bytes = engine.disk_usage().pinned_bytes + temporary_bytes;

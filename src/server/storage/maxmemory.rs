@@ -18,10 +18,9 @@ use super::budget::MemoryParts;
 use crate::clients::notify::Notifier;
 use crate::clients::pause::Pause;
 use crate::clients::{Client, Clients};
-use crate::host::HostEnv;
 use crate::metrics::stats::Stats;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use aidb_redis::command::Context;
 use aidb_redis::command::db::{Eviction, bytes_of};
 use aidb_redis::command::registry::{DENYOOM, REACHES, Spec};
@@ -112,7 +111,7 @@ impl MemoryLimit {
         let locks_all = made.is_none();
         let made = made.unwrap_or(Eviction::Some);
         let is_granted = incoming > 0 && made != Eviction::Nothing && databases.evicts();
-        planted!(HostEnv, "server_room_taken_by_others" => let is_granted = made == Eviction::Some);
+        planted!("server_room_taken_by_others" => let is_granted = made == Eviction::Some);
         Before { made, requests_max, is_granted, locks_all, counted_bytes: databases.counted_bytes() }
     }
 
@@ -138,7 +137,7 @@ impl MemoryLimit {
 
     /// Evicts keys to fit `incoming` more bytes. Returns `None` if the candidates are locked.
     fn make_room(&self, context: Context, incoming: u64, bytes_max: u64) -> Option<Eviction> {
-        if self.pause.blocks_writes(&HostEnv) {
+        if self.pause.blocks_writes(&Env::current()) {
             // Keys must not be evicted while writes are paused.
             return Some(Eviction::Enough);
         }
@@ -207,8 +206,8 @@ impl MemoryLimit {
                 self.clients.evict_largest(&Client::is_stalled);
             }
         }
-        if !self.pause.blocks_writes(&HostEnv) {
-            let context = Context { now_ms, seed: HostEnv.rand_u64() };
+        if !self.pause.blocks_writes(&Env::current()) {
+            let context = Context { now_ms, seed: Env::current().rand_u64() };
             // Ignore a failed log write: the next commands will hit the same error and report it.
             let _ = databases.evict(context, 0, u64::MAX, &mut |plan| self.notifier.evicted(plan));
         }

@@ -16,11 +16,10 @@
 use std::sync::Arc;
 
 use crate::error::ReplyError;
-use crate::host::HostEnv;
 use aidb_engine::base::Result;
 use aidb_engine::base::memory_pool::MemoryPool;
-use aidb_engine::env::Mono;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::Mono;
 use aidb_redis::command::db::Common;
 use aidb_redis::command::store::Store;
 use aidb_redis::persistence::rdb::SaveOptions;
@@ -56,7 +55,7 @@ pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Sen
 /// Data replicated across a cluster.
 pub(crate) trait Replicated: Send + Sync {
     /// Returns the underlying engine, for statistics.
-    fn engine(&self) -> &Engine<HostEnv>;
+    fn engine(&self) -> &DB;
 
     /// Returns the state that the databases of all groups share.
     fn common(&self) -> Arc<Common>;

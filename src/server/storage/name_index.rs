@@ -10,9 +10,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::host::HostEnv;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, Env, OpenMode, write_file_atomic};
+use aidb_env::{Env, OpenMode, write_file_atomic};
 use aidb_redis::command::Databases;
 use aidb_redis::command::db::names::NameIndexState;
 
@@ -21,9 +20,9 @@ const SEAL_TEXT: &[u8] =
     b"No repair is in progress. A repair removes this file, which makes the server rebuild its name index.\n";
 
 /// Invalidates an index that may have been through a repair. Must be called before any command runs.
-pub(super) fn check_seal(databases: &Databases<HostEnv>, dir: &Path) {
+pub(super) fn check_seal(databases: &Databases, dir: &Path) {
     if databases.name_index_state() != NameIndexState::Off
-        && HostEnv.disk().open(&dir.join(SEAL), OpenMode::Read).is_err()
+        && Env::current().disk().open(&dir.join(SEAL), OpenMode::Read).is_err()
     {
         tracing::warn!("discarding the name index, because the data may have been repaired since it was built");
         databases.invalidate_name_index();
@@ -31,7 +30,7 @@ pub(super) fn check_seal(databases: &Databases<HostEnv>, dir: &Path) {
 }
 
 /// Returns the status for `INFO`.
-pub(crate) fn status(databases: &Databases<HostEnv>, is_wanted: bool) -> &'static str {
+pub(crate) fn status(databases: &Databases, is_wanted: bool) -> &'static str {
     match (databases.name_index_state(), is_wanted) {
         (NameIndexState::Ready, true) => "ready",
         (_, true) => "building",
@@ -41,19 +40,20 @@ pub(crate) fn status(databases: &Databases<HostEnv>, is_wanted: bool) -> &'stati
 }
 
 /// Returns whether the index matches the setting.
-pub(crate) fn is_settled(databases: &Databases<HostEnv>, is_wanted: bool) -> bool {
+pub(crate) fn is_settled(databases: &Databases, is_wanted: bool) -> bool {
     databases.name_index_state() == if is_wanted { NameIndexState::Ready } else { NameIndexState::Off }
 }
 
 /// Takes one short step toward the setting.
-pub(crate) fn advance(databases: &Databases<HostEnv>, dir: &Path, is_wanted: bool) -> Result<()> {
+pub(crate) fn advance(databases: &Databases, dir: &Path, is_wanted: bool) -> Result<()> {
     let seal = dir.join(SEAL);
     match (databases.name_index_state(), is_wanted) {
         (NameIndexState::Ready, true) | (NameIndexState::Off, false) => {}
         (NameIndexState::Off, true) => {
             // A power loss must not bring an invalid index back once it is sealed.
             databases.sync()?;
-            write_file_atomic(HostEnv.disk(), &seal, SEAL_TEXT).map_err(|error| Error::io("write", &seal, error))?;
+            write_file_atomic(Env::current().disk(), &seal, SEAL_TEXT)
+                .map_err(|error| Error::io("write", &seal, error))?;
             databases.create_name_index()?;
             tracing::info!("building the name index");
         }
@@ -64,7 +64,7 @@ pub(crate) fn advance(databases: &Databases<HostEnv>, dir: &Path, is_wanted: boo
             }
         }
         (NameIndexState::Invalid, _) | (_, false) => {
-            if let Err(error) = HostEnv.disk().remove(&seal)
+            if let Err(error) = Env::current().disk().remove(&seal)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 return Err(Error::io("remove", &seal, error));

@@ -9,14 +9,13 @@ use super::budget;
 use crate::config::external::keys;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::os::system_memory;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Env};
 use aidb_engine::lsm::corruption::REMEDY_DISCARD;
 use aidb_engine::lsm::second_look::open_patiently;
 use aidb_engine::lsm::set_aside::SetAside;
-use aidb_engine::lsm::{Engine, Options, WAY_OUT};
+use aidb_engine::lsm::{DB, Options, WAY_OUT};
+use aidb_env::{Env, hooks};
 use aidb_redis::command;
 use aidb_redis::command::format::Zone;
 use aidb_redis::command::repair::check_repair_finished;
@@ -24,7 +23,7 @@ use aidb_redis::command::slot::slots_of;
 use aidb_redis::command::{Databases, EngineStore};
 
 /// Returns the options to open the engine with.
-pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
+pub(crate) fn engine_options(env: &Env, config: &Config) -> Result<Options, ServerError> {
     let allowed = system_memory::allowed_bytes(env);
     budget::check_allowed(allowed)?;
     let encryption = keys(env, &config.key_file)?;
@@ -47,7 +46,7 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
 /// Returns the cache size to request. Unless `block-cache-bytes` is set, the caches may use all that is left of a
 /// `budget` that the operator has chosen. They do not grow with the machine's memory, which other programs may need.
 pub(super) fn cache_bytes(config: &Config, budget: Option<usize>) -> usize {
-    let is_chosen = || config.max_memory().bytes > 0 || system_memory::container_bytes(&HostEnv).is_some();
+    let is_chosen = || config.max_memory().bytes > 0 || system_memory::container_bytes(&Env::current()).is_some();
     match budget {
         Some(bytes) if !config.has_cache_size() && is_chosen() => bytes,
         _ => config.block_cache_bytes,
@@ -62,7 +61,7 @@ fn segment_bytes_max(free_bytes: u64) -> u64 {
 }
 
 /// Opens the engine of a server outside a cluster, or creates it.
-pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {
+pub(super) fn open_engine(env: Env, config: &Config) -> Result<DB, ServerError> {
     let dir = &config.data_dir;
     let mut options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
@@ -75,9 +74,10 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
     }
 
     check_repair_finished(&env, dir).map_err(|error| open_error(config, &error))?;
-    let aside = SetAside::of(HostEnv, dir, &options);
-    let open =
-        || aidb_engine::DB::builder(dir).options(options.clone()).disk_limit(config.disk_limit()).open_in(HostEnv);
+    let aside = SetAside::of(Env::current(), dir, &options);
+    let open = || {
+        aidb_engine::DB::builder(dir).options(options.clone()).disk_limit(config.disk_limit()).open_in(Env::current())
+    };
     let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {
         Some(_) => open_replica(&aside, config.databases, open),
         None => open_patiently(&env, || false, open),
@@ -92,7 +92,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
 }
 
 /// Returns the number of a quarantined engine that now opens, unless a full resync has populated the `present` one.
-fn readable_quarantined_engine(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
+fn readable_quarantined_engine(present: &DB, aside: &SetAside, options: &Options) -> Option<u64> {
     let engines = aside.engines().ok()?;
     let records = || [Zone::Record as u8]..[Zone::Record as u8 + 1];
     if engines.is_empty() || present.range(records()).next().is_some() {
@@ -100,13 +100,13 @@ fn readable_quarantined_engine(present: &Engine<HostEnv>, aside: &SetAside<HostE
     }
     engines.into_iter().find(|number| {
         let (dir, options) = aside.locate(*number, options);
-        let Ok(quarantined) = Engine::open_read_only_in(HostEnv, dir, options) else { return false };
+        let Ok(quarantined) = DB::open_read_only_in(Env::current(), dir, options) else { return false };
         quarantined.range(..[Zone::Record as u8]).all(|entry| entry.is_ok())
             && quarantined.range(records()).next().is_some()
     })
 }
 
-fn restore_quarantined(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
+fn restore_quarantined(present: DB, aside: &SetAside, number: u64) -> Result<()> {
     present.close()?;
     drop(present);
     tracing::warn!(path = %aside.path().display(), "the quarantined files are readable again: restoring them");
@@ -114,22 +114,18 @@ fn restore_quarantined(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, numb
 }
 
 /// Opens a replica's engine, substituting an empty one if corruption would prevent startup.
-fn open_replica(
-    aside: &SetAside<HostEnv>,
-    databases: usize,
-    open: impl Fn() -> Result<Engine<HostEnv>>,
-) -> Result<Engine<HostEnv>> {
+fn open_replica(aside: &SetAside, databases: usize, open: impl Fn() -> Result<DB>) -> Result<DB> {
     let checked = || {
         let engine = open()?;
         for entry in engine.range(..[Zone::Record as u8]) {
             entry?;
         }
         let store = Arc::new(EngineStore::new(engine.clone()));
-        Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
+        Databases::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
         Ok(engine)
     };
 
-    match open_patiently(&HostEnv, || false, checked) {
+    match open_patiently(&Env::current(), || false, checked) {
         Err(error) if error.damaged_file().is_some() => {
             tracing::error!(
                 %error,
@@ -137,7 +133,7 @@ fn open_replica(
                 "quarantining this replica's files to repair it with a full resync"
             );
             aside.move_engine()?;
-            HostEnv.reached("server.engine_set_aside");
+            hooks::reached("server.engine_set_aside");
             open()
         }
         opened => opened,
@@ -169,7 +165,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
         config.set("maxdisk", "32mb").unwrap();
-        let engine = open_engine(HostEnv, &config).unwrap();
+        let engine = open_engine(Env::current(), &config).unwrap();
         assert_eq!(engine.disk_limit(), aidb_engine::lsm::DiskLimit::new(32 << 20));
     }
 

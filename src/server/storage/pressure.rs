@@ -26,11 +26,13 @@ use super::Replicated;
 use super::backend::Backend;
 use super::budget::{self, PoolLimits};
 use crate::clients::Clients;
-use crate::host::{Host, Instant, Latch, Mutex, Runtime, sleep, unblock};
 use crate::metrics::stats::Stats;
 use crate::os::allocator;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, Latch, sleep, unblock};
 use aidb_engine::base::memory_pool::MemoryPool;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::Mutex;
 use aidb_redis::command::request_memory::is_exhausted;
 use aidb_redis::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 
@@ -171,7 +173,7 @@ impl MemoryPressure {
     /// Lets the thread that applies a master's stream queue for memory like a session, for `copies` of its changes.
     pub(crate) fn admit_replication(self: &Arc<Self>, copies: usize, stopping: Arc<Latch>) {
         let pressure = Arc::downgrade(self);
-        let runtime = Host::current();
+        let runtime = Runtime::current();
         let wait = move |memory: &Arc<RequestMemory>, needed| -> Option<Box<dyn Any>> {
             let reserved = pressure.upgrade()?.reserve(memory.clone(), None, Demand::retry(needed), memory.buffers());
             let priority = runtime.block_on(async {
@@ -286,7 +288,7 @@ impl MemoryPressure {
             if parked_bytes + demand.needed > self.pool.hard_limit() && Instant::now() >= flush_at {
                 flush_at = Instant::now() + FLUSH_INTERVAL;
                 let backend = self.backend.clone();
-                drop(unblock("flush", move || backend.engine().map(Engine::start_flush)));
+                drop(unblock("flush", move || backend.engine().map(DB::start_flush)));
             }
             if is_urgent {
                 self.clients.evict_largest(&|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));

@@ -24,8 +24,9 @@ use super::save::Saves;
 use super::{budget, snapshots};
 use crate::clients::pause::{Pause, PauseCause, PauseScope};
 use crate::clients::state_charge::emergency_bytes;
-use crate::host::{Host, Latch, Runtime, sleep};
-use aidb_engine::env::Mono;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Latch, sleep};
+use aidb_env::Mono;
 
 /// The time between checks, for every [`WATCHED_BYTES`] of the memory limit.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -109,7 +110,7 @@ impl ResidentWatch {
         if backend.cap_budget(budget::budget_beside(clients.state_bytes() as u64, allowed)) {
             let backend = backend.clone();
             // Ignore the result: an engine that has stopped takes no more writes.
-            Host::spawn_blocking("budget", move || drop(backend.apply_budget(&|_| ())));
+            Runtime::spawn_blocking("budget", move || drop(backend.apply_budget(&|_| ())));
         }
     }
 

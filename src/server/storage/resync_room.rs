@@ -26,9 +26,10 @@ use std::time::Duration;
 use super::backend::Backend;
 use super::budget;
 use crate::config::{Config, setting};
-use crate::host::{HostEnv, Mutex, run_blocking};
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::memory_pool::Reservation;
-use aidb_engine::env::{Disk, Env, Mono};
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono};
 
 /// A transfer that has made no progress for this long counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(2);
@@ -94,14 +95,14 @@ impl Pace {
     /// Records that the pass has covered `bytes` more.
     pub(crate) fn advance(&self, bytes: usize) {
         if let Some(window) = &self.0 {
-            window.lock().advance(bytes as u64, HostEnv.now());
+            window.lock().advance(bytes as u64, Env::current().now());
         }
     }
 
     /// Records that the replica has been sent `bytes` of the stream that follows the snapshot.
     pub(crate) fn release(&self, bytes: usize) {
         if let Some(window) = &self.0 {
-            window.lock().release(bytes as u64, HostEnv.now());
+            window.lock().release(bytes as u64, Env::current().now());
         }
     }
 }
@@ -132,7 +133,7 @@ impl Resyncs {
         for window in windows.iter().filter_map(Weak::upgrade) {
             let window = window.lock();
             unchecked_until = unchecked_until.min(window.offset_max);
-            is_held |= window.holds_back(offset, HostEnv.now());
+            is_held |= window.holds_back(offset, Env::current().now());
         }
         self.unchecked_until.store(unchecked_until, Ordering::Relaxed);
         is_held
@@ -165,7 +166,7 @@ impl Backend {
     pub(crate) fn begin_resync(&self, config: &Config, offset: u64) -> ResyncRoom {
         let lag_bytes_max = config.disk_lag_bytes_max();
         let (Some(engine), 1..) = (self.engine(), lag_bytes_max) else { return ResyncRoom::default() };
-        let measured = run_blocking(|| (HostEnv.disk().free_space(&config.data_dir), engine.measure_disk()));
+        let measured = run_blocking(|| (Env::current().disk().free_space(&config.data_dir), engine.measure_disk()));
         let (Ok(free_bytes), reserve_bytes) = measured else { return ResyncRoom::default() };
         let memory_bytes = self.resync_memory_bytes(config);
         let estimated_bytes = engine.disk_usage().live_bytes;
@@ -178,7 +179,7 @@ impl Backend {
         // A quarter of the backlog is left for the time in which the replica finishes loading.
         let backlog_bytes = (free_bytes / DISK_BACKLOG_PART).min(lag_bytes_max).max(memory_bytes) / 4 * 3;
         let pinned_bytes = free_bytes.saturating_sub(reserve_bytes) / PINNED_PART;
-        let pace = |bytes| self.resyncs.open(WriteWindow::new(offset, bytes, estimated_bytes, HostEnv.now()));
+        let pace = |bytes| self.resyncs.open(WriteWindow::new(offset, bytes, estimated_bytes, Env::current().now()));
         ResyncRoom {
             read_ahead: reads_ahead.then_some(reservation),
             reading: pace(pinned_bytes),
@@ -227,7 +228,7 @@ mod tests {
     fn the_slowest_running_transfer_sets_the_pace() {
         let resyncs = Resyncs::default();
         assert!(!resyncs.hold_writes_back(150));
-        let never_stalls = HostEnv.now().after(Duration::from_secs(3600));
+        let never_stalls = Env::current().now().after(Duration::from_secs(3600));
         let [narrow, wide] = [200, 400].map(|bytes| resyncs.open(WriteWindow::new(0, bytes, 80_000, never_stalls)));
         assert!(resyncs.hold_writes_back(150));
         drop(narrow);

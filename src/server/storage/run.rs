@@ -15,12 +15,12 @@ use crate::auth::{Access, BlockedRights, Principal};
 use crate::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::clients::tracking::Tracking;
 use crate::clients::{Client, call};
-use crate::host::{HostEnv, Mutex};
 use crate::resume::journal::{Journal, unsent_bytes};
 use crate::table::Dispatch;
 use crate::table::request::{BATCH_BYTES_MAX, Request};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Env;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command;
 use aidb_redis::command::db::Executed;
 use aidb_redis::command::db::{BlockedClient, Called, EmptyReply, KeyLocks, Rights};
@@ -131,8 +131,8 @@ impl Caller<'_> {
 
 impl CommandRun<'_> {
     #[inline]
-    fn read_clock(&self, batch: &mut Batch<'_, HostEnv>, may_reach: bool) {
-        planted!(HostEnv, "server_clock_before_locks" => return);
+    fn read_clock(&self, batch: &mut Batch<'_>, may_reach: bool) {
+        planted!("server_clock_before_locks" => return);
         batch.read_clock(may_reach, self.clock);
     }
 
@@ -154,12 +154,7 @@ impl CommandRun<'_> {
     /// Adds the locks of the requests after the first one, up to one whose keys are busy. Returns the number of
     /// requests with locks.
     #[inline]
-    pub(super) fn extend(
-        &self,
-        databases: &Databases<HostEnv>,
-        held: &mut KeyLocks<'_, HostEnv>,
-        plan: &mut Plan,
-    ) -> usize {
+    pub(super) fn extend(&self, databases: &Databases, held: &mut KeyLocks<'_>, plan: &mut Plan) -> usize {
         for (number, request) in self.requests.iter().enumerate().skip(1) {
             let spec = data_command(request).1;
             if !databases.try_extend(held, plan, spec, &self.args[request.args.clone()]) {
@@ -172,14 +167,8 @@ impl CommandRun<'_> {
 
     /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks or memory.
     #[inline]
-    pub(super) fn execute(
-        &mut self,
-        batch: &mut Batch<'_, HostEnv>,
-        count: usize,
-        report: &mut RunReport,
-        out: &mut Encoder,
-    ) {
-        let mut before = HostEnv.now();
+    pub(super) fn execute(&mut self, batch: &mut Batch<'_>, count: usize, report: &mut RunReport, out: &mut Encoder) {
+        let mut before = Env::current().now();
         let mut clock_expiry = before.after(CLOCK_AGE_MAX);
         for request in &self.requests[..count] {
             let start = out.len();
@@ -220,7 +209,7 @@ impl CommandRun<'_> {
             if !called.is_empty() {
                 report.called.extend(called.into_iter().map(|called| (report.requests, called)));
             }
-            let now = HostEnv.now();
+            let now = Env::current().now();
             if now >= clock_expiry {
                 self.read_clock(batch, false);
                 clock_expiry = now.after(CLOCK_AGE_MAX);
@@ -291,7 +280,7 @@ impl CommandRun<'_> {
     /// Adds the receipt (replies to replay after a failover) for the executed requests to their batch, and prepares the
     /// one for a blocked request.
     #[inline(never)]
-    pub(super) fn add_receipts(&mut self, batch: &mut Batch<'_, HostEnv>, report: &RunReport, out: &Encoder) {
+    pub(super) fn add_receipts(&mut self, batch: &mut Batch<'_>, report: &RunReport, out: &Encoder) {
         let Some(journal) = &mut self.caller.journal else { return };
         let answered = report.requests - usize::from(report.waiting.is_some());
         if let Some(waiting) = &report.waiting
@@ -344,7 +333,7 @@ pub(crate) struct RunReport {
 
 /// A client that is blocked on a key.
 pub(crate) struct BlockedRequest {
-    pub(crate) waiter: Arc<BlockedClient<HostEnv>>,
+    pub(crate) waiter: Arc<BlockedClient>,
     /// The group that serves the key.
     pub(super) group: usize,
     /// The leadership under which the client is blocked, in a cluster.
@@ -364,7 +353,7 @@ impl BlockedRequest {
     /// Sends a served `client` invalidations for later changes in its batch, because its keys are tracked only after
     /// the commit.
     pub(crate) fn invalidate_outdated(&self, tracking: &Tracking, client: u64) {
-        planted!(HostEnv, "server_served_read_untracked" => return);
+        planted!("server_served_read_untracked" => return);
         for key in self.waiter.outdated_keys() {
             tracking.invalidate(client, key);
         }
@@ -406,7 +395,7 @@ fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, one
 /// Blocks the client of a request that found nothing.
 fn block(
     run: &CommandRun<'_>,
-    batch: &mut Batch<'_, HostEnv>,
+    batch: &mut Batch<'_>,
     request: &Request,
     protocol: Protocol,
     empty: EmptyReply,

@@ -20,10 +20,10 @@ use crate::clients::tracking::Tracking;
 use crate::config::settings::Settings;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, Mono};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Env, Mono};
+use aidb_env::{Mutex, hooks};
 use aidb_redis::command::db::DatabaseSnapshot;
 use aidb_redis::command::dump::{Loaded, RemoteKeys, Saved};
 use aidb_redis::command::{Context, Plan, dump};
@@ -78,7 +78,7 @@ pub(crate) struct Saves {
     tracking: Arc<Tracking>,
     cluster: Option<Arc<dyn Replicated>>,
     progress: Mutex<Progress>,
-    ended: Condvar<HostEnv>,
+    ended: Condvar,
     stopping: AtomicBool,
     /// Set by `BGSAVE CANCEL` to stop the running snapshot. Modified only while `progress` is locked.
     is_cancelled: AtomicBool,
@@ -116,7 +116,7 @@ impl Saves {
             tracking,
             cluster,
             progress: Mutex::new(progress),
-            ended: Condvar::<HostEnv>::default(),
+            ended: Condvar::default(),
             stopping: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
             last_save: Mutex::new(()),
@@ -149,7 +149,7 @@ impl Saves {
 
     /// Writes the data returned by `view` to `path`, completing the snapshot started by [`begin`](Self::begin).
     fn write(&self, path: &Path, view: impl FnOnce() -> Result<(u64, View)>) -> Result<Saved> {
-        let env = &HostEnv;
+        let env = &Env::current();
         let mut has_log = None;
         let written = (|| {
             // Closing the log records that no file is current, so the snapshot has to come after it.
@@ -158,7 +158,7 @@ impl Saves {
             for snapshot in &mut snapshots {
                 self.backend.databases().guard_export(snapshot);
             }
-            env.reached("server.saving");
+            hooks::reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
             if self.backend.engine().is_none() {
@@ -233,7 +233,7 @@ impl Saves {
 
     /// Records that no snapshot can succeed, without waiting for one to fail.
     pub(crate) fn note_failure(&self) {
-        let now = HostEnv.now();
+        let now = Env::current().now();
         self.progress.lock().failed.get_or_insert(now);
         self.update_write_refusal();
     }
@@ -261,12 +261,12 @@ impl Saves {
             return Err(IN_PROGRESS.into());
         }
 
-        progress.began = Some(HostEnv.now());
+        progress.began = Some(Env::current().now());
         progress.is_in_background = false;
         self.is_cancelled.store(false, Ordering::Release);
         drop(progress);
         let backend = self.backend.clone();
-        let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
+        let freeze = |backend: &Backend| backend.databases().freeze(Env::current().wall().millis());
         let mut frozen = None;
         if freeze_now && backend.has_one_group() {
             let changes = changes(&backend);
@@ -302,7 +302,7 @@ impl Saves {
             // Ignore the result: no client waits for it.
             let _ = saves.write(&path, view);
         };
-        if let Err(error) = HostEnv.spawn("aikv-save", write) {
+        if let Err(error) = Env::current().spawn("aikv-save", write) {
             self.progress.lock().began = None;
             return Err(ReplyError::because(format_args!("cannot start a thread: {error}")));
         }
@@ -350,8 +350,8 @@ impl Saves {
 
         let progress = self.progress();
         let changes = self.unsaved_changes();
-        let now = HostEnv.now();
-        let age = (HostEnv.wall().0 / 1_000_000).saturating_sub(progress.last_seconds);
+        let now = Env::current().now();
+        let age = (Env::current().wall().0 / 1_000_000).saturating_sub(progress.last_seconds);
         let is_due = config.save_points().iter().any(|point| changes >= point.changes && age >= point.seconds);
         let waited = |delay| progress.failed.is_none_or(|failed| now.since(failed) > delay);
         let is_stuck = progress.failed.is_some() && self.stops_writes.load(Ordering::Relaxed);
@@ -397,7 +397,7 @@ impl Saves {
         let path = self.settings.get().dump_path();
         let databases = self.backend.databases();
         let is_replica = || {
-            planted!(HostEnv, "server_replica_reloads" => return false);
+            planted!("server_replica_reloads" => return false);
             databases.follows()
         };
 
@@ -411,17 +411,18 @@ impl Saves {
                 return if saves { Ok(()) } else { Err(AT_REPLICA.into()) };
             }
 
-            let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
+            let context = Context { now_ms: Env::current().wall().millis(), seed: Env::current().rand_u64() };
             let is_unchanged = || {
-                planted!(HostEnv, "server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
+                planted!("server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
                 changes(&self.backend) == before
             };
             let may_differ = !saves;
             let can_replace = || !is_replica() && (!saves || is_unchanged());
-            planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);
-            let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &can_replace)
-                .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))
-                .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?;
+            planted!("server_log_outlives_reload" => let may_differ = false);
+            let loaded =
+                dump::reload_if(&Env::current(), databases, &path, context, may_differ, &mut |_, _| (), &can_replace)
+                    .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))
+                    .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?;
             if loaded.is_none() {
                 continue;
             }
@@ -489,7 +490,7 @@ impl Saves {
 /// # Errors
 /// Fails if the file cannot be loaded. The message gives the cause and suggests a fix.
 pub(crate) fn load_at_start(
-    env: &HostEnv,
+    env: &Env,
     config: &Config,
     backend: &Backend,
     progress: &mut dyn FnMut(u64, u64),

@@ -15,10 +15,9 @@ use super::Replicated;
 use super::backend::Backend;
 use crate::clients::Clients;
 use crate::clients::snapshot_hold::ExportHold;
-use crate::host::HostEnv;
 use crate::os::allocator;
-use aidb_engine::env::{Disk, Env, Mono};
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::{Env, Mono};
 
 /// A younger snapshot is not the reason why the disk is filling up.
 const AGE_MIN: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 1000 });
@@ -61,12 +60,12 @@ pub(crate) fn protect_disk(
 }
 
 /// Returns a lower bound on the size of the files that compaction has replaced, but that a backup still pins.
-fn obsolete_file_bytes(engine: &Engine<HostEnv>, reserve_bytes: u64, tick: u64) -> u64 {
+fn obsolete_file_bytes(engine: &DB, reserve_bytes: u64, tick: u64) -> u64 {
     let before = engine.statistics();
     if !tick.is_multiple_of(1 + before.sstable_count / TABLES_PER_CHECK) {
         return 0;
     }
-    let mut files = HostEnv.disk().list(engine.path()).unwrap_or_default();
+    let mut files = Env::current().disk().list(engine.path()).unwrap_or_default();
     files.retain(|file| Path::new(&file.name).extension().is_some_and(|kind| kind == "sst" || kind == "val"));
     let after = engine.statistics();
 
@@ -100,7 +99,7 @@ fn end_oldest(clients: &Clients, cluster: Option<&dyn Replicated>, age_min: Dura
     let holders = clients.snapshot_holders();
     let exports = clients.exports();
     let sent_since = cluster.and_then(Replicated::oldest_snapshot);
-    let now = HostEnv.now();
+    let now = Env::current().now();
     let other_ages = exports.iter().map(|export| export.since).chain(sent_since).map(|since| now.since(since));
     let oldest = holders.iter().map(|(_, age)| *age).chain(other_ages).max().unwrap_or_default();
     let age_min = age_min.max(oldest / 2);

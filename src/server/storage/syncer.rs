@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Condvar, Env, EnvCondvar, EnvJoin, Underway};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Env, Underway};
+use aidb_env::{JoinHandle, Mutex, hooks};
 
 /// How long `everysec` keeps acknowledging writes while older ones remain unsynced.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 /// A handle to the group commit thread.
 pub(crate) struct Syncer {
     state: Mutex<State>,
-    changed: Condvar<HostEnv>,
-    thread: Mutex<Option<<HostEnv as Env>::Join>>,
+    changed: Condvar,
+    thread: Mutex<Option<JoinHandle>>,
     syncs: AtomicU64,
     failures: AtomicU64,
     /// Whether the last sync failed.
@@ -50,10 +50,10 @@ impl Syncer {
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub(crate) fn start(env: &HostEnv, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
+    pub(crate) fn start(env: &Env, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
         let syncer = Arc::new(Syncer {
             state: Mutex::new(State::default()),
-            changed: Condvar::<HostEnv>::default(),
+            changed: Condvar::default(),
             thread: Mutex::new(None),
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -102,15 +102,15 @@ impl Syncer {
 
     /// Returns how long the current sync has been running.
     pub(crate) fn age(&self) -> Duration {
-        self.underway.age(HostEnv.now())
+        self.underway.age(Env::current().now())
     }
 
     /// Returns whether any write may have remained unsynced for longer than [`UNSYNCED_MAX`].
     #[inline]
     pub(crate) fn is_overdue(&self) -> bool {
-        planted!(HostEnv, "server_everysec_unbounded" => return false);
+        planted!("server_everysec_unbounded" => return false);
         let deadline = self.deadline.load(Ordering::Relaxed);
-        deadline != 0 && HostEnv.now().0 > deadline
+        deadline != 0 && Env::current().now().0 > deadline
     }
 
     /// Completes all pending syncs, then stops the thread.
@@ -124,7 +124,7 @@ impl Syncer {
     }
 
     fn run(&self, sync: &dyn Fn() -> Result<()>) {
-        let mut started = HostEnv.now();
+        let mut started = Env::current().now();
         let mut state = self.state.lock();
         loop {
             if !state.waiting.is_empty() || state.tick {
@@ -133,10 +133,10 @@ impl Syncer {
                 drop(state);
                 // The oldest unsynced write can date back to the start of the previous sync.
                 self.deadline.store(started.after(UNSYNCED_MAX).0, Ordering::Relaxed);
-                started = HostEnv.now();
-                HostEnv.reached("server.syncing");
+                started = Env::current().now();
+                hooks::reached("server.syncing");
                 let outcome = self.underway.during(started, sync);
-                planted!(HostEnv, "server_sync_answers_late_write" => let group = group.into_iter().chain(self.state.lock().waiting.drain(..)).collect());
+                planted!("server_sync_answers_late_write" => let group = group.into_iter().chain(self.state.lock().waiting.drain(..)).collect());
                 self.syncs.fetch_add(1, Ordering::Relaxed);
                 let was_failing = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
 
@@ -179,7 +179,7 @@ mod tests {
     fn one_sync_serves_a_group_and_failures_reach_everybody() {
         let failing = Arc::new(AtomicU64::new(0));
         let should_fail = failing.clone();
-        let syncer = Syncer::start(&HostEnv, move || match should_fail.load(Ordering::SeqCst) {
+        let syncer = Syncer::start(&Env::current(), move || match should_fail.load(Ordering::SeqCst) {
             0 => Ok(()),
             _ => Err(Error::closed()),
         })

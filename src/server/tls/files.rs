@@ -21,9 +21,8 @@ use zeroize::Zeroizing;
 use crate::config::value::Setting;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use aidb_engine::base::hash::hash64;
-use aidb_engine::env::{Disk, Env, read_file};
+use aidb_env::{Env, read_file};
 
 /// Marks a password-protected private key in both PEM formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
@@ -107,7 +106,7 @@ impl Source {
     }
 
     fn read(&self) -> Result<Zeroizing<Vec<u8>>, ServerError> {
-        let read = read_file(HostEnv.disk(), &self.path);
+        let read = read_file(Env::current().disk(), &self.path);
         read.map(Zeroizing::new).map_err(|error| self.file_error(&format!("cannot be read: {error}")))
     }
 
@@ -184,7 +183,7 @@ fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, ServerE
 }
 
 pub(super) fn now_seconds() -> u64 {
-    HostEnv.wall().0 / 1_000_000
+    Env::current().wall().0 / 1_000_000
 }
 
 /// Loads the CA certificates from `tls-ca-cert-file` and `tls-ca-cert-dir`. Returns `None` if neither is set.
@@ -224,6 +223,6 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, Server
 }
 
 fn files_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let entries = HostEnv.disk().list(dir)?;
+    let entries = Env::current().disk().list(dir)?;
     Ok(entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| dir.join(entry.name)).collect())
 }

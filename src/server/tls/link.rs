@@ -21,7 +21,8 @@ use tokio_rustls::TlsConnector;
 use super::files::{Authorities, Identity, Listed};
 use super::{OneCertificate, Tls, reason};
 use crate::error::{ServerError, failure};
-use crate::host::{Host, Runtime, TcpStream, resolve};
+use aidb_consensus::runtime::tasks::resolve;
+use aidb_consensus::runtime::{self, Runtime};
 
 /// The value of `tls-master-name` that accepts any certificate from a trusted CA.
 const ANY_NAME: &str = "*";
@@ -47,10 +48,10 @@ pub(crate) async fn connect(tls: &Tls, source: Option<IpAddr>, host: &str, port:
     Ok(Box::new(stream))
 }
 
-async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr)> {
+async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Result<(runtime::Stream, SocketAddr)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address"));
     for address in resolve(host, port).await? {
-        match Host::connect(address, source).await {
+        match Runtime::connect(address, source).await {
             Ok(stream) => return Ok((stream, address)),
             Err(error) => failure = error,
         }

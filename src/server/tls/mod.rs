@@ -38,8 +38,8 @@ use crate::config::settings::Settings;
 use crate::config::value::ClientAuth;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono};
 use clients::ClientCheck;
 use files::{Authorities, Identity, Summary};
 
@@ -148,7 +148,7 @@ impl Tls {
         // Read the context first, so that the settings are at least as recent.
         let context = self.context();
         let config = settings.get();
-        let now = HostEnv.now();
+        let now = Env::current().now();
         let interval = config.value(setting::TLS_AUTO_RELOAD_INTERVAL);
         let is_off = context.server.is_none() && context.client.is_none();
         let mut renewal = self.renewal.lock();

@@ -3,10 +3,8 @@
 use super::commands::CommandSet;
 use super::pattern::Pattern;
 use super::rules::RuleError;
-use crate::host::HostEnv;
 use crate::table::CommandTable;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::command::registry::{NO_AUTH, Spec};
 
 /// A bit mask of key access types.
@@ -221,7 +219,7 @@ fn access_mask(words: &str) -> Option<AccessMask> {
 
 #[inline]
 fn permits_key(patterns: &[(AccessMask, Pattern)], key: &[u8], uses: AccessMask) -> bool {
-    planted!(HostEnv, "acl_reader_writes" => let uses = if uses == READS | WRITES { READS } else { uses });
+    planted!("acl_reader_writes" => let uses = if uses == READS | WRITES { READS } else { uses });
     patterns.iter().any(|(permitted, pattern)| permitted & uses == uses && pattern.matches(key))
 }
 

@@ -6,7 +6,6 @@
 use super::sheet::Sheet;
 use super::workloads::{self, Workload};
 use super::{COLUMNS, Meter, figures_path, scattered};
-use aidb_engine::env::StdEnv;
 use aidb_engine::{DB, Durability, Options};
 use aidb_redis::command::registry::Registry;
 use aidb_redis::command::{COMMANDS, Context, Databases, EngineStore, MemoryStore, Plan, Store, find_command};
@@ -54,7 +53,7 @@ pub(super) trait Target {
 
 /// The command layer in this process, with a fixed time and seed.
 pub(super) struct InProcess {
-    databases: Databases<StdEnv>,
+    databases: Databases,
     engine: Option<DB>,
     plan: Plan,
     out: Encoder,
@@ -115,7 +114,7 @@ impl Bench {
         let store: Arc<dyn Store> = match engine.clone() {
             Some(engine) if storage == Storage::Disk => Arc::new(EngineStore::with_cache(engine)),
             Some(engine) => Arc::new(EngineStore::new(engine)),
-            None => Arc::new(MemoryStore::<StdEnv>::new().in_place()),
+            None => Arc::new(MemoryStore::new().in_place()),
         };
         let databases = Databases::open(store, 2).unwrap();
         let out = Encoder::new(Protocol::Resp2);

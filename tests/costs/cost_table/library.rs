@@ -4,8 +4,8 @@
 use super::sheet::Sheet;
 use super::{COLUMNS, Meter, figures_path, scattered};
 use aidb_engine::aof::{Aof, AofConfig, FlushStrategy};
-use aidb_engine::env::StdEnv;
 use aidb_engine::{DB, Durability, Options, TransactionOptions, WriteBatch};
+use aidb_env::Env;
 
 const KEYS: usize = 2000;
 const STEPS: usize = 32;
@@ -123,7 +123,7 @@ fn cold_get() {
 fn record_log() {
     let dir = tempfile::tempdir().unwrap();
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Async).build().unwrap();
-    let (log, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
+    let (log, _) = Aof::open(Env::current(), dir.path(), config).unwrap();
 
     let mut sheet = Sheet::new(COLUMNS);
     for (name, records) in [("append", &[VALUE][..]), ("append of 10 records", &[VALUE; 10])] {

@@ -3,7 +3,7 @@
 use super::{EVENT_BYTES, GROWTH_MAX, job, options};
 use aidb_engine::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
 use aidb_engine::log::test_env::TestEnv;
-use aidb_engine::{Engine, RepairOptions, backup};
+use aidb_engine::{DB, RepairOptions, backup};
 use allocation_counter::measure;
 use std::path::Path;
 
@@ -60,7 +60,7 @@ fn the_log() {
         let config =
             AofConfig { segment_bytes: 16 << 10, flush_strategy: FlushStrategy::Async, ..AofConfig::default() };
         let env = costs.env.clone();
-        let open = || Aof::open(env.clone(), dir, config.clone()).unwrap().0;
+        let open = || Aof::open(env.env(), dir, config.clone()).unwrap().0;
         let log = open();
         costs.linear("append", || {
             for _ in 0..size {
@@ -90,7 +90,7 @@ fn the_log() {
         }
 
         costs.linear("open_read_only", || {
-            let view = Aof::open_read_only(env.clone(), dir, config.clone()).unwrap();
+            let view = Aof::open_read_only(env.env(), dir, config.clone()).unwrap();
             assert_eq!(view.read(middle.id).unwrap().lsn, middle.lsn);
             // The last records become visible only once the writer has marked them as durable.
             assert!(view.cursor(CursorStart::First).unwrap().count() as u64 > size / 2);
@@ -123,13 +123,13 @@ fn the_log() {
 fn engine_directory_operations() {
     compare(1000, |costs, dir, size| {
         let env = costs.env.clone();
-        let open = || Engine::open_in(env.clone(), dir.join("db"), options()).unwrap();
+        let open = || DB::open_in(env.env(), dir.join("db"), options()).unwrap();
         let db = open();
         for number in 0..size {
             db.put(job(0, number), [7; 50]).unwrap();
         }
 
-        costs.linear("open_read_only", || drop(Engine::open_read_only_in(env.clone(), db.path(), options()).unwrap()));
+        costs.linear("open_read_only", || drop(DB::open_read_only_in(env.env(), db.path(), options()).unwrap()));
         drop(db);
         costs.linear("open", || drop(open()));
         let db = open();

@@ -99,7 +99,7 @@ fn log_options() -> LogOptions {
 
 fn written_segment() -> Vec<u8> {
     let env = TestEnv::in_memory();
-    let (log, _) = Log::open(env.clone(), Path::new(LOG_DIR), log_options(), &mut |_| Ok(())).unwrap();
+    let (log, _) = Log::open(env.env(), Path::new(LOG_DIR), log_options(), &mut |_| Ok(())).unwrap();
     for (kind, count, first_id, tag, payload) in FRAMES {
         let append = LogAppend { kind, count, first_id: Some(first_id), tag, parts: &[payload] };
         let end = log.append(&append).unwrap().end;
@@ -118,7 +118,7 @@ fn log_segment() {
     let env = TestEnv::in_memory();
     env.put(&Path::new(LOG_DIR).join(segment_name(1)), fs::read(v1("segment.log")).unwrap());
     let mut frames = Vec::new();
-    let (_, report) = Log::open(env, Path::new(LOG_DIR), log_options(), &mut |frame| {
+    let (_, report) = Log::open(env.env(), Path::new(LOG_DIR), log_options(), &mut |frame| {
         frames.push((frame.kind, frame.count, frame.first_id, frame.tag, frame.payload.to_vec()));
         Ok(())
     })

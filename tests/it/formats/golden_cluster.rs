@@ -11,7 +11,7 @@ use aidb_consensus::cluster::metadata::{Candidate, Change, ClusterMetadata, Memb
 use aidb_consensus::raft::format::{State, put_entries, put_state};
 use aidb_consensus::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
 use aidb_consensus::raft::{Entry, EntryId, Generation, GroupId, HardState, Members, ReplicaId};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::fs;
 
 /// A line of a golden file: the fuzz target for the bytes, their description, and the bytes.

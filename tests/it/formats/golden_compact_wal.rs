@@ -19,7 +19,7 @@ fn compact_segment_is_read() {
     let dir = Path::new("/wal");
     env.put(&dir.join(segment_name(1)), golden());
     let mut frames = Vec::new();
-    Log::open(env, dir, LogOptions::default(), &mut |frame| {
+    Log::open(env.env(), dir, LogOptions::default(), &mut |frame| {
         frames.push((frame.lsn.0, frame.first_id, frame.count, frame.ts, frame.payload.to_vec()));
         Ok(())
     })

@@ -3,7 +3,6 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
-use aidb_engine::env::StdEnv;
 use aidb_engine::{DB, Options};
 use aidb_redis::command::format::Zone;
 use aidb_redis::command::{Context, Databases, EngineStore, Plan, find_command};
@@ -22,12 +21,12 @@ const READS: [&str; 7] = [
     "GET text",
 ];
 
-fn open() -> (DB, Databases<StdEnv>) {
+fn open() -> (DB, Databases) {
     let engine = DB::open_in_memory(Options::default()).unwrap();
     (engine.clone(), Databases::open(Arc::new(EngineStore::new(engine)), 1).unwrap())
 }
 
-fn run(databases: &Databases<StdEnv>, request: &str) -> String {
+fn run(databases: &Databases, request: &str) -> String {
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (command, spec) = find_command(&args).unwrap();
     let mut plan = Plan::new();
@@ -40,7 +39,7 @@ fn run(databases: &Databases<StdEnv>, request: &str) -> String {
     String::from_utf8(out.bytes().to_vec()).unwrap()
 }
 
-fn written() -> (DB, Databases<StdEnv>) {
+fn written() -> (DB, Databases) {
     let (engine, databases) = open();
     let long = |number: usize| format!("{number:060}");
     let each = |count: usize, words: &dyn Fn(usize) -> String| (0..count).map(words).collect::<Vec<_>>().join(" ");
@@ -83,7 +82,7 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// Compares an engine's records and elements with a golden file, and returns databases restored from that file.
-fn restored_from(golden: &Path, engine: &DB) -> Databases<StdEnv> {
+fn restored_from(golden: &Path, engine: &DB) -> Databases {
     let entries = engine.range([Zone::Record as u8]..[Zone::Expiry as u8]).map(Result::unwrap);
     let text: String = entries.map(|entry| format!("{}={}\n", hex(&entry.key), hex(&entry.value))).collect();
     if rewriting() {

@@ -3,7 +3,6 @@
 use super::golden::same_as;
 use super::{corpus, rewriting};
 use aidb_engine::WriteBatch;
-use aidb_engine::env::StdEnv;
 use aidb_redis::command::format::Zone;
 use aidb_redis::command::{Context, Databases, MemoryStore, Plan, find_command};
 use aidb_redis::resp::{Encoder, Protocol};
@@ -12,11 +11,11 @@ use std::sync::Arc;
 
 const FILE: &str = "json_leaves.txt";
 
-fn open() -> Databases<StdEnv> {
-    Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 1).unwrap()
+fn open() -> Databases {
+    Databases::open(Arc::new(MemoryStore::new()), 1).unwrap()
 }
 
-fn ask(databases: &Databases<StdEnv>, words: &[&str]) -> String {
+fn ask(databases: &Databases, words: &[&str]) -> String {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let (run, spec) = find_command(&args).unwrap();
     let mut plan = Plan::new();

@@ -65,7 +65,7 @@ fn log_options(keyed: bool) -> LogOptions {
 
 fn written_segment(keyed: bool) -> Vec<u8> {
     let env = TestEnv::in_memory();
-    let (log, _) = Log::open(env.clone(), Path::new(DIR), log_options(keyed), &mut |_| Ok(())).unwrap();
+    let (log, _) = Log::open(env.env(), Path::new(DIR), log_options(keyed), &mut |_| Ok(())).unwrap();
     for (kind, count, tag, payload) in FRAMES {
         let end = log.append(&Append { kind, count, first_id: None, tag, parts: &[payload] }).unwrap().end;
         log.sync_to(end).unwrap();
@@ -88,7 +88,7 @@ fn sealed_segments() {
         let env = TestEnv::in_memory();
         env.put(&Path::new(DIR).join(segment_name(1)), fs::read(v2(name)).unwrap());
         let mut frames = Vec::new();
-        let (_, report) = Log::open(env, Path::new(DIR), log_options(keyed), &mut |frame| {
+        let (_, report) = Log::open(env.env(), Path::new(DIR), log_options(keyed), &mut |frame| {
             frames.push((frame.kind, frame.count, frame.tag, frame.payload.to_vec()));
             Ok(())
         })
@@ -143,7 +143,7 @@ fn manifest_state(edits: &[Edit]) -> ManifestState {
 fn written_manifest() -> Vec<u8> {
     let env = TestEnv::in_memory();
     let dir = Path::new(DIR);
-    let (manifest, existed) = Manifest::open(env.clone(), dir).unwrap();
+    let (manifest, existed) = Manifest::open(env.env(), dir).unwrap();
     assert!(!existed);
     manifest.create(manifest_state(&[])).unwrap();
     manifest.commit(&manifest_edits()[..3]).unwrap();
@@ -161,7 +161,7 @@ fn manifest_of_segments() {
     let env = TestEnv::in_memory();
     let dir = Path::new(DIR);
     env.put(&dir.join("manifest").join(segment_name(1)), fs::read(v2("manifest.log")).unwrap());
-    let (manifest, existed) = Manifest::open(env, dir).unwrap();
+    let (manifest, existed) = Manifest::open(env.env(), dir).unwrap();
     assert_eq!((&*manifest.state(), existed), (&manifest_state(&manifest_edits()), true));
 }
 

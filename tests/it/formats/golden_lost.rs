@@ -2,12 +2,12 @@
 
 use super::{corpus, rewriting};
 use aidb_engine::base::key::SeqNum;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::cache::BlockCache;
 use aidb_engine::lsm::table::Table;
 use aidb_engine::lsm::table::format::FOOTER_BYTES;
 use aidb_engine::lsm::table::salvage::Salvage;
 use aidb_engine::{DB, Options};
+use aidb_env::Env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -42,11 +42,11 @@ fn a_table_with_a_lost_range_stays_readable() {
 
     let bytes = fs::read(&path).unwrap();
     let file_no = u64::from_le_bytes(*bytes[bytes.len() - FOOTER_BYTES..].first_chunk().unwrap());
-    let table = Table::open(&StdEnv, &path, file_no, None, BlockCache::new(0)).unwrap();
+    let table = Table::open(&Env::current(), &path, file_no, None, BlockCache::new(0)).unwrap();
     assert_eq!(&table.get(b"b", SeqNum::MAX).unwrap().unwrap().1[..], b"2");
     assert!(table.verify().unwrap_err().is_corruption());
 
-    let salvage = Salvage::open(&StdEnv, &path, file_no, None).unwrap();
+    let salvage = Salvage::open(&Env::current(), &path, file_no, None).unwrap();
     let [lost] = salvage.problems() else { panic!("{:?}", salvage.problems()) };
     assert_eq!((lost.after.as_deref(), lost.before.as_deref()), (Some(&b"a"[..]), Some(&b"c\0"[..])));
     assert_eq!(salvage.ranges().len(), 1);

@@ -3,7 +3,6 @@
 
 use aidb::aof::KeyRing;
 use aidb::aof::archive::{ArchiveStorage, ObjectSource, PutOutcome};
-use aidb::env::StdEnv;
 use aidb::{ErrorKind, Result};
 use aidb_engine::aof::archive::format::ObjectSummary;
 use aidb_engine::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
@@ -39,7 +38,7 @@ fn put(storage: &dyn ArchiveStorage, key: &str, image: &[u8], level: Option<i32>
         compression_level: level,
         keys,
     };
-    let mut writer = ObjectWriter::create(&StdEnv, &dir.path().join("4.upload"), &spec).unwrap();
+    let mut writer = ObjectWriter::create(&Env::current(), &dir.path().join("4.upload"), &spec).unwrap();
     writer.push(image).unwrap();
     let end_lsn = image.len() as u64 - 4096;
     let summary = ObjectSummary { base_lsn: 0, end_lsn, base_id: 1, next_id: 9, base_ts: 5, max_ts: 6, records: 8 };
@@ -48,7 +47,7 @@ fn put(storage: &dyn ArchiveStorage, key: &str, image: &[u8], level: Option<i32>
     assert_eq!(storage.put_new(key, &file).unwrap(), PutOutcome::Exists);
     let bytes = file.bytes();
     assert_eq!(storage.head(key).unwrap(), Some(bytes));
-    file.remove(&StdEnv).unwrap();
+    file.remove(&Env::current()).unwrap();
     bytes
 }
 

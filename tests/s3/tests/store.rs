@@ -5,7 +5,6 @@ use aidb::aof::SegmentStatus;
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
 use aidb::aof::{KeyRing, LogError};
-use aidb::env::StdEnv;
 use aidb::{ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};
@@ -44,7 +43,7 @@ impl Fixture {
     }
 
     fn try_open(&self) -> Result<Aof> {
-        Aof::open(StdEnv, self.dir.path(), self.config()).map(|(aof, _)| aof)
+        Aof::open(Env::current(), self.dir.path(), self.config()).map(|(aof, _)| aof)
     }
 
     fn open(&self) -> Aof {

@@ -9,7 +9,6 @@ use super::child::{Measured, Records, Run};
 use super::subject::{Mode, Subject};
 use crate::Result;
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
-use aidb::env::StdEnv;
 use std::path::Path;
 use std::time::Instant;
 
@@ -24,7 +23,7 @@ fn text(error: aidb::Error) -> String {
 
 fn aof(dir: &Path, strategy: FlushStrategy) -> Result<Aof> {
     let config = AofConfig::builder().flush_strategy(strategy).build().map_err(text)?;
-    Ok(Aof::open(StdEnv, dir, config).map_err(text)?.0)
+    Ok(Aof::open(Env::current(), dir, config).map_err(text)?.0)
 }
 
 /// Opens a new log.

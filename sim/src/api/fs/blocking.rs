@@ -4,9 +4,9 @@
 
 use crate::api::services::{accepted_bytes, is_client};
 use crate::fault::service::Counter;
+use crate::runtime::disk::{SimDisk, SimFile};
 use crate::runtime::tasks::BLOCKING_CALL;
 use crate::runtime::{call_sites, host, world};
-use crate::{SimDisk, SimFile};
 use aidb::env::{Disk, DiskFile, OpenMode, SyncKind};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -307,12 +307,12 @@ impl Flags {
         }
         let path = resolve(&path)?;
         let mode = if self.is_writable() { OpenMode::ReadWrite } else { OpenMode::Read };
-        let opened = match (self.create || self.create_new).then(|| disk().open(&path, OpenMode::CreateNew)) {
+        let opened = match (self.create || self.create_new).then(|| disk().open_file(&path, OpenMode::CreateNew)) {
             Some(Err(error)) if !self.create_new && error.kind() != ErrorKind::NotFound => disk()
-                .open(&path, mode)
+                .open_file(&path, mode)
                 .map_err(|second| if second.kind() == ErrorKind::NotFound { error } else { second }),
             Some(created) => created,
-            None => disk().open(&path, mode),
+            None => disk().open_file(&path, mode),
         };
         let target = match opened {
             Err(error) if error.kind() == ErrorKind::IsADirectory && !self.is_writable() => {

@@ -75,7 +75,6 @@ impl Polling {
 /// A way out of the simulation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Escape {
-    Store,
     File,
     Lookup,
     Entropy,
@@ -89,7 +88,6 @@ pub(super) enum Escape {
 impl Escape {
     fn remedy(self) -> &'static str {
         match self {
-            Escape::Store => "Open it with `open_async_in(env)` or `open_in(env)`",
             Escape::File => "Use aidb_sim::fs in a task, and aidb_sim::fs::blocking inside aidb_sim::spawn_blocking",
             Escape::Lookup => "Use aidb_sim::fs, whose `try_exists` and `metadata` also replace the methods of Path",
             Escape::Entropy => "Use the rand or getrandom crate",
@@ -118,9 +116,6 @@ pub(super) fn enter(world: &WorldConfig, allows_escapes: bool) {
     SANDBOX.set(Some(ManuallyDrop::new(Box::new(sandbox))));
     let origin = Instant::now();
     with_sandbox(|sandbox| sandbox.origin = Some(origin));
-    aidb_engine::env::set_open_hook(Some(|path| {
-        refuses(Escape::Store, &|| format!("opened {} on the real disk", path.display()));
-    }));
 }
 
 /// Ends the sandbox, and returns the first escape that it allowed.

@@ -7,7 +7,7 @@
 //!
 //! # Example
 //! ```
-//! use aidb::{Engine, Options};
+//! use aidb::{DB, Options};
 //! use aidb_sim::history::{History, Model};
 //!
 //! #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@
 //!     }
 //! }
 //!
-//! fn execute(db: &Engine<aidb_sim::SimEnv>, history: &History<Register>, op: &Op) -> aidb::Result<()> {
+//! fn execute(db: &DB, history: &History<Register>, op: &Op) -> aidb::Result<()> {
 //!     let call = history.call(op.clone());
 //!     call.reply(match op {
 //!         Op::Put(value) => db.put("key", [*value]).map(|()| Some(*value))?,
@@ -41,15 +41,15 @@
 //! }
 //!
 //! aidb_sim::test(0..10).input::<Vec<Op>>().run(
-//!     |env, ops, history: &History<Register>| {
-//!         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+//!     |_, ops, history: &History<Register>| {
+//!         let db = DB::open("/db", Options::default())?;
 //!         for op in &ops[history.calls()..] {
 //!             execute(&db, history, op)?;
 //!         }
 //!         db.close()
 //!     },
-//!     |env, _, history| {
-//!         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+//!     |_, _, history| {
+//!         let db = DB::open("/db", Options::default())?;
 //!         execute(&db, history, &Op::Get)?;
 //!         history.check(&Register::default()).unwrap();
 //!         db.close()
@@ -63,8 +63,9 @@ pub mod search;
 #[cfg(test)]
 mod tests;
 
-use crate::SimEnv;
+use crate::Simulated;
 use crate::runtime::world;
+use aidb_env::Env;
 use search::{Conflict, Entry, Verdict};
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -249,7 +250,7 @@ pub(crate) fn unproven(reached: impl Fn(&str) -> bool) -> Option<&'static str> {
 /// Adds a line to the timeline, if this is a simulation.
 fn tell(text: &dyn Fn() -> String) {
     if world::current().is_some() {
-        SimEnv::RUNNING.tell(text);
+        Env::current().tell(text);
     }
 }
 

@@ -16,10 +16,12 @@ use crate::api::test::runner::Isolation;
 use crate::fault::service::ServiceFault;
 use crate::runtime::disk::DiskState;
 use crate::runtime::harness;
+use crate::runtime::nodes::{crash_nodes, end_faults};
 use crate::runtime::scheduler::Reason;
 use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::World;
-use crate::{FaultConfig, Outcome, SimEnv, WorldConfig, host};
+use crate::{FaultConfig, Outcome, Simulated, WorldConfig, host};
+use aidb_env::Env;
 use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -73,7 +75,7 @@ pub(super) fn run(config: &WorldConfig, isolation: Isolation, setup: impl FnOnce
 }
 
 struct Driver {
-    env: SimEnv,
+    env: Env,
     world: Rc<World>,
     turmoil: turmoil::Sim<'static>,
     network: Network,
@@ -91,7 +93,7 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(env: SimEnv, isolation: Isolation) -> Driver {
+    fn new(env: Env, isolation: Isolation) -> Driver {
         let world = host::world();
         let is_hermetic = isolation.search.is_some();
         // A real thread could wake a task unnoticed.
@@ -146,7 +148,7 @@ impl Driver {
                 if self.network.connects > with_state(|state| state.endpoints.connects) {
                     self.warn(PLAIN_SOCKETS);
                 }
-                return self.env.crash_nodes(None, None);
+                return crash_nodes(None, None);
             }
             self.advance_phase();
 
@@ -271,11 +273,11 @@ impl Driver {
             self.inject_host_faults(state);
         });
         if let Some(crash) = planned_crash {
-            self.env.crash_nodes(crash.node, crash.loss);
+            crash_nodes(crash.node, crash.loss);
         }
         for (node, loss) in with_state(|state| std::mem::take(&mut state.crashes)) {
             with_state(|state| state.node(node).is_stop_requested = true);
-            self.env.crash_nodes(Some(node), loss);
+            crash_nodes(Some(node), loss);
         }
         activity
     }
@@ -391,7 +393,7 @@ impl Driver {
     /// Stops the random faults, and starts the test's timeout, extended by `recovery`.
     fn stop_faults(&mut self, recovery: Duration) {
         self.env.tell(|| "the faults stop".to_owned());
-        self.env.end_faults(1);
+        end_faults(1);
         self.network.flush();
         self.deadline_ns = Some(state::after(with_state(|state| state.timeout.saturating_add(recovery))));
     }
@@ -411,7 +413,7 @@ impl Driver {
         let loss = self.world.core.borrow_mut().faults.final_outage(generated);
         if loss.is_some() {
             self.world.core.borrow_mut().trace_faults();
-            self.env.crash_nodes(None, loss);
+            crash_nodes(None, loss);
         }
     }
 }

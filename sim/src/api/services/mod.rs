@@ -24,7 +24,8 @@ pub(crate) use state::{allows_panics, is_client};
 pub(crate) use {net::endpoints::Owner, state::check_name};
 
 use crate::report::page;
-use crate::{FaultConfig, Loss, SimEnv, Test, WorldConfig, host, roll};
+use crate::{FaultConfig, Loss, Test, WorldConfig, host, roll};
+use aidb_env::Env;
 use state::{Phase, Program, RestartPolicy, Status, with_state};
 use std::ops::Range;
 use std::rc::Rc;
@@ -118,7 +119,7 @@ impl Sim {
     ///
     /// A host counts as up when it first waits for something other than its store, normally for a connection.
     /// A test can have 250 hosts and clients in total.
-    pub fn host<F>(self, name: &str, main: impl Fn(SimEnv) -> F + 'static)
+    pub fn host<F>(self, name: &str, main: impl Fn(Env) -> F + 'static)
     where
         F: Future<Output = SimResult> + 'static,
     {

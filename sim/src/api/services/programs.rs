@@ -3,8 +3,9 @@
 use super::probes::watch_local_tasks;
 use super::state::{self, HealthCheck, Main, Phase, RestartPolicy, Status, with_state};
 use super::{SimResult, idle};
-use crate::{SimEnv, host};
+use crate::host;
 use aidb_engine::base::panics::message;
+use aidb_env::Env;
 use std::error::Error;
 use std::future::poll_fn;
 use std::io;
@@ -16,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Returns the main task of a host's new process. Must be called in its runtime, outside a step.
-pub(super) fn start_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> impl Future<Output = SimResult> {
+pub(super) fn start_host(node: u8, main: Rc<dyn Fn(Env) -> Main>) -> impl Future<Output = SimResult> {
     // A new runtime's clock starts at zero, but the host's clock must not go back.
     idle::advance_clock(with_state(|state| state.clock));
     watch_local_tasks(run_host(node, main))
@@ -26,7 +27,7 @@ fn register_runtime(node: u8) {
     with_state(|state| state.node(node).runtime = Some(Handle::current()));
 }
 
-async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> SimResult {
+async fn run_host(node: u8, main: Rc<dyn Fn(Env) -> Main>) -> SimResult {
     register_runtime(node);
     #[cfg(tokio_unstable)]
     tokio::spawn(detect_blocking_pool());

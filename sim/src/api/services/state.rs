@@ -8,7 +8,8 @@ use super::net::endpoints::Endpoints;
 use super::probes::NextTimer;
 use super::signal::unix::SignalKind;
 use crate::runtime::tasks::BLOCKING_CALL;
-use crate::{Loss, SimEnv, WorldConfig, host};
+use crate::{Loss, WorldConfig, host};
+use aidb_env::Env;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,7 +42,7 @@ pub(super) enum RestartPolicy {
 }
 
 pub(super) enum Program {
-    Host(Rc<dyn Fn(SimEnv) -> Main>),
+    Host(Rc<dyn Fn(Env) -> Main>),
     Client(Main),
 }
 

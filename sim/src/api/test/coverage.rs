@@ -10,8 +10,7 @@ use std::fmt;
 use std::io::Write;
 
 const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
-const REMEDY: &str = "Open the store in the environment that the test passes in: \
-    `DB::builder(path).open_in(env)`, or `open_async_in(env)` in a service.";
+const REMEDY: &str = "Open stores on a simulated thread or task, and replace std::fs and tokio::fs with aidb_sim::fs.";
 
 pub(crate) const WARNING: &str = "warning: ";
 
@@ -60,12 +59,9 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    /// Starts watching this thread for stores on the real disk.
+    /// Forgets how earlier tests on this thread left the simulation.
     pub(super) fn start() -> Coverage {
         ESCAPE.take();
-        aidb_engine::env::set_open_hook(Some(|path| {
-            note_escape(|| format!("opened {} on the real disk", path.display()))
-        }));
         Coverage::default()
     }
 
@@ -162,12 +158,6 @@ impl Coverage {
 
 fn only_outside(escape: &str) -> String {
     format!("the test {escape} and {UNUSED}.\n  {REMEDY}")
-}
-
-impl Drop for Coverage {
-    fn drop(&mut self) {
-        aidb_engine::env::set_open_hook(None);
-    }
 }
 
 impl fmt::Display for Coverage {

@@ -22,7 +22,8 @@ pub use nodes::{NodesTest, SimNode};
 use crate::report::page::{self, View};
 use crate::runtime::watchdog::Watchdog;
 use crate::story::process;
-use crate::{Exit, FaultConfig, Harness, Loss, SimEnv, WorldConfig, host, roll};
+use crate::{Exit, FaultConfig, Harness, Loss, WorldConfig, host, roll};
+use aidb_env::Env;
 use crashes::CrashSnapshots;
 use input::InputType;
 use runner::{InProcess, Isolation, RunFn};
@@ -68,21 +69,21 @@ const SHRINK_RUNS: u64 = 1_000;
 ///
 /// # Example
 /// ```
-/// use aidb::lsm::{Engine, Options};
+/// use aidb::lsm::{DB, Options};
 /// use std::cell::Cell;
 ///
 /// // Counts to ten in a database. `promised` survives crashes.
 /// aidb_sim::test(0..50).run(
-///     |env, promised: &Cell<u8>| {
-///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+///     |_, promised: &Cell<u8>| {
+///         let db = DB::open("/db", Options::default())?;
 ///         while promised.get() < 10 {
 ///             db.put("count", [promised.get() + 1])?;
 ///             promised.set(promised.get() + 1);
 ///         }
 ///         db.close()
 ///     },
-///     |env, promised| {
-///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+///     |_, promised| {
+///         let db = DB::open("/db", Options::default())?;
 ///         assert_eq!(db.get("count")?.as_deref(), Some(&[promised.get()][..]));
 ///         db.close()
 ///     },
@@ -136,7 +137,7 @@ pub struct Test {
 }
 
 /// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
-type Phase<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
+type Phase<K> = Rc<dyn Fn(&Env, &K) -> Result<(), String>>;
 
 impl Test {
     /// Sets the function that returns each seed's fault configuration. The default is [`FaultConfig::survivable`].
@@ -147,7 +148,7 @@ impl Test {
         self
     }
 
-    /// Enables a bug that the program queries with [`Env::planted`](aidb::env::Env::planted), to verify that the test
+    /// Enables a bug that the program queries with [`planted`](aidb::env::planted), to verify that the test
     /// finds it.
     pub fn plant(mut self, bug: impl Into<String>) -> Test {
         self.planted.insert(bug.into());
@@ -214,13 +215,13 @@ impl Test {
     ///
     /// # Panics
     /// Panics if a run fails, after shrinking it. The message gives the failure, the faults that caused it, a replay
-    /// command and the path to an HTML report. Also panics if the program opens a store on the real disk and never uses
-    /// the simulated one.
+    /// command and the path to an HTML report. Also panics if the program is seen to write real files, and never
+    /// uses the simulated disk.
     #[track_caller]
     pub fn run<K, E>(
         self,
-        program: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static,
-        check: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static,
+        program: impl Fn(&Env, &K) -> Result<(), E> + 'static,
+        check: impl Fn(&Env, &K) -> Result<(), E> + 'static,
     ) where
         K: Default + 'static,
         E: Display + 'static,
@@ -270,7 +271,7 @@ impl Test {
     }
 }
 
-fn phase<K, E: Display>(phase: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static) -> Phase<K> {
+fn phase<K, E: Display>(phase: impl Fn(&Env, &K) -> Result<(), E> + 'static) -> Phase<K> {
     Rc::new(move |env, state| phase(env, state).map_err(|error| error.to_string()))
 }
 

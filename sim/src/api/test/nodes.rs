@@ -3,9 +3,11 @@
 use super::{Test, final_power_loss};
 use crate::report::page;
 use crate::runtime::net::{Message, SimNet};
+use crate::runtime::nodes::{crash_nodes, end_faults, run_node};
 use crate::runtime::scheduler::NODES_MAX;
-use crate::{Exit, FaultConfig, SimEnv, SimJoin, WorldConfig, host, roll};
-use aidb::env::{Env, EnvJoin};
+use crate::{Exit, FaultConfig, Simulated, WorldConfig, host, roll};
+use aidb::env::Env;
+use aidb_env::JoinHandle;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -91,7 +93,7 @@ impl NodesTest {
     pub fn run<K, E>(
         self,
         program: impl Fn(&SimNode, &K) -> Result<(), E> + 'static,
-        check: impl Fn(&[SimEnv], &K) -> Result<(), E> + 'static,
+        check: impl Fn(&[Env], &K) -> Result<(), E> + 'static,
     ) where
         K: Default + 'static,
         E: Display + 'static,
@@ -110,7 +112,7 @@ impl NodesTest {
         let run = |world: &WorldConfig| {
             let (program, check) = phases(world);
             let progress = Rc::new(Progress::new(world.seed, count));
-            let driver = move |env: SimEnv| {
+            let driver = move |env: Env| {
                 run_nodes(&env, &progress, &program, timeout);
                 if let Err(error) = check(&healthy_disks(&env, &progress)) {
                     env.violation("check", error);
@@ -127,7 +129,7 @@ impl NodesTest {
 /// Gives a program and its check a new test state to share.
 pub(super) fn phases<K: Default + 'static, E: Display>(
     program: impl Fn(&SimNode, &K) -> Result<(), E> + 'static,
-    check: impl Fn(&[SimEnv], &K) -> Result<(), E> + 'static,
+    check: impl Fn(&[Env], &K) -> Result<(), E> + 'static,
 ) -> (Program, Check) {
     let state = Rc::new(K::default());
     let shared = Rc::clone(&state);
@@ -140,7 +142,7 @@ pub(super) fn phases<K: Default + 'static, E: Display>(
 /// A program's handle to the node it runs on, valid for one process lifetime.
 #[derive(Clone)]
 pub struct SimNode {
-    env: SimEnv,
+    env: Env,
     progress: Rc<Progress>,
 }
 
@@ -156,7 +158,7 @@ impl SimNode {
     }
 
     /// Returns this node's environment: its disk, clock, threads and random numbers.
-    pub fn env(&self) -> SimEnv {
+    pub fn env(&self) -> Env {
         self.env.clone()
     }
 
@@ -205,7 +207,7 @@ impl SimNode {
 
 /// The program under test. Errors are returned as text, because their values may belong to killed fibers.
 type Program = Rc<dyn Fn(&SimNode) -> Result<(), String>>;
-type Check = Box<dyn Fn(&[SimEnv]) -> Result<(), String>>;
+type Check = Box<dyn Fn(&[Env]) -> Result<(), String>>;
 
 /// Per-run state that survives node crashes.
 struct Progress {
@@ -235,7 +237,7 @@ impl Progress {
     }
 
     /// Waits until all nodes are done. If `timeout` expires first, returns the first unfinished node.
-    fn wait_for_nodes(&self, env: &SimEnv, timeout: Duration) -> Option<u8> {
+    fn wait_for_nodes(&self, env: &Env, timeout: Duration) -> Option<u8> {
         let deadline = env.now().after(timeout);
         loop {
             let timed_out = env.now() >= deadline;
@@ -250,13 +252,13 @@ impl Progress {
 /// Runs `program` on `count` nodes until all are done, as [`NodesTest`] does. `seed` is the world's seed. Must be
 /// called outside the nodes.
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
-pub fn run_until_done(env: &SimEnv, seed: u64, count: u8, program: impl Fn(&SimNode) -> Result<(), String> + 'static) {
+pub fn run_until_done(env: &Env, seed: u64, count: u8, program: impl Fn(&SimNode) -> Result<(), String> + 'static) {
     let program: Program = Rc::new(program);
     run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, COMPLETION_TIMEOUT);
 }
 
 /// Starts and supervises all nodes until they finish. Must be called outside the nodes.
-fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, timeout: Duration) {
+fn run_nodes(env: &Env, progress: &Rc<Progress>, program: &Program, timeout: Duration) {
     host::world().machines.borrow_mut().prepare(progress.count());
     let supervisor = |node| {
         let supervisor_env = env.clone();
@@ -266,10 +268,10 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, timeout: 
             supervise(&supervisor_env, &progress, &program, node)
         })
     };
-    let supervisors: Vec<SimJoin> = (1..=progress.count()).map(supervisor).collect();
+    let supervisors: Vec<JoinHandle> = (1..=progress.count()).map(supervisor).collect();
     progress.wait_for_nodes(env, FAULT_PHASE_DURATION);
     env.tell(|| "the faults end".to_owned());
-    env.end_faults(1);
+    end_faults(1);
     if let Some(node) = progress.wait_for_nodes(env, timeout) {
         let error = progress.node(node).last_error.take().map(|error| format!("; its last error: {error}"));
         let error = error.unwrap_or_default();
@@ -283,7 +285,7 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, timeout: 
 }
 
 /// Starts the program on a node, and restarts it after each crash or error.
-fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
+fn supervise(env: &Env, progress: &Rc<Progress>, program: &Program, node: u8) {
     let node_progress = progress.node(node);
     let downtime_ms_max = DOWNTIME_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
     for start in 0.. {
@@ -291,12 +293,12 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
         let result_slot = result.clone();
         let shared_progress = progress.clone();
         let program = program.clone();
-        let exit = env.run_node(node, move |env| {
+        let exit = run_node(node, move |env| {
             env.tell(|| "starts".to_owned());
             let program_result = program(&SimNode { env: env.clone(), progress: shared_progress });
             if result_slot.borrow_mut().insert(program_result).is_err() {
                 // Kill the node's remaining threads, as a process exit would.
-                env.crash_nodes(Some(node), None);
+                crash_nodes(Some(node), None);
             }
         });
 
@@ -327,10 +329,10 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
 }
 
 /// Returns each node's environment for the check phase. Half of the seeds inject a final power loss first.
-fn healthy_disks(env: &SimEnv, progress: &Progress) -> Vec<SimEnv> {
+fn healthy_disks(env: &Env, progress: &Progress) -> Vec<Env> {
     if let Some(loss) = final_power_loss() {
         env.tell(|| "all nodes lose power".to_owned());
-        env.crash_nodes(None, Some(loss));
+        crash_nodes(None, Some(loss));
     }
     env.tell(|| "the check starts".to_owned());
     (1..=progress.count()).map(|node| host::world().begin(node)).collect()

@@ -1,4 +1,4 @@
-//! [Held directories](aidb::env::Env::hold_dir), which a [`SimDisk`] follows by inode as `StdDisk` does by descriptor.
+//! [Held directories](aidb::env::Env::hold_dir), which a [`SimDisk`] follows by inode as the real disk does by descriptor.
 //!
 //! Holding and checking a directory take no time and cannot fail by themselves, so they are neither switch points nor
 //! operations of the fault plan.
@@ -11,7 +11,7 @@
 use super::state::{DiskState, Node};
 use super::{SimDisk, live_world};
 use crate::runtime::world::{self, Caller, caller};
-use aidb_engine::env::disk::deleted_error;
+use aidb_env::disk::deleted_error;
 use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::io;
@@ -83,7 +83,7 @@ impl SimDisk {
     }
 
     /// Returns a disk that also holds `dir`.
-    pub(crate) fn hold_dir(&self, dir: &Path) -> io::Result<SimDisk> {
+    pub(super) fn holding(&self, dir: &Path) -> io::Result<SimDisk> {
         let world = live_world()?;
         let disk = world.disk(self.process).borrow();
         let held = match self.holder(&disk, dir) {
@@ -99,7 +99,7 @@ impl SimDisk {
     }
 
     /// Makes every disk of the process hold what this one holds, unless another already has.
-    pub(crate) fn share_held_dirs(&self) {
+    pub(super) fn share_held(&self) {
         if let Ok(world) = live_world() {
             let shared = &mut world.disk(self.process).borrow_mut().process_dirs.shared;
             *shared = shared.take().or_else(|| self.held.clone());

@@ -1,6 +1,5 @@
 //! Lets a workload act at the moment when another thread is about to change the disk, or get ahead of it.
 
-use crate::SimEnv;
 use crate::runtime::scheduler::Reason;
 use crate::runtime::world::{Caller, World, caller};
 use std::time::Duration;
@@ -51,28 +50,23 @@ impl World {
     }
 }
 
-impl SimEnv {
-    #[doc(hidden)]
-    pub fn slow_engine_threads(&self, writes: u32, delay: Duration) {
-        if let Caller::Fiber(world, _) = caller() {
-            world.slowdown.update(|slowdown| Slowdown { writes, delay_ns: delay.as_nanos() as u64, ..slowdown });
-        }
+pub fn slow_engine_threads(writes: u32, delay: Duration) {
+    if let Caller::Fiber(world, _) = caller() {
+        world.slowdown.update(|slowdown| Slowdown { writes, delay_ns: delay.as_nanos() as u64, ..slowdown });
     }
+}
 
-    #[doc(hidden)]
-    pub fn deny_space_to_jobs(&self, lacks_space: bool) {
-        if let Caller::Fiber(world, _) = caller() {
-            world.slowdown.update(|slowdown| Slowdown { lacks_space, ..slowdown });
-        }
+pub fn deny_space_to_jobs(lacks_space: bool) {
+    if let Caller::Fiber(world, _) = caller() {
+        world.slowdown.update(|slowdown| Slowdown { lacks_space, ..slowdown });
     }
+}
 
-    /// Waits until a thread on `node` starts a write, sync or directory change, which is then delayed by `hold`. Returns
-    /// false on timeout.
-    #[doc(hidden)]
-    pub fn intercept_disk_write(&self, node: u8, timeout: Duration, hold: Duration) -> bool {
-        let Caller::Fiber(world, fiber) = caller() else { return false };
-        world.interceptor.set(Some(Interceptor { fiber, node, hold_ns: hold.as_nanos() as u64 }));
-        world.block_for(fiber, timeout.as_nanos() as u64, Reason::Sleep);
-        world.interceptor.take().is_none()
-    }
+/// Waits until a thread on `node` starts a write, sync or directory change, which is then delayed by `hold`. Returns
+/// false on timeout.
+pub fn intercept_disk_write(node: u8, timeout: Duration, hold: Duration) -> bool {
+    let Caller::Fiber(world, fiber) = caller() else { return false };
+    world.interceptor.set(Some(Interceptor { fiber, node, hold_ns: hold.as_nanos() as u64 }));
+    world.block_for(fiber, timeout.as_nanos() as u64, Reason::Sleep);
+    world.interceptor.take().is_none()
 }

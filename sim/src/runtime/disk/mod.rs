@@ -38,10 +38,11 @@ mod unsynced;
 
 pub(crate) use crash::failed_sync_evicts;
 pub(crate) use intercept::{Interceptor, Slowdown};
+pub use intercept::{deny_space_to_jobs, intercept_disk_write, slow_engine_threads};
 pub use state::DiskState;
 pub use state::FileContent;
 pub use targeted_faults::DATA_DIR;
-pub use targeted_faults::{Harm, Spell};
+pub use targeted_faults::{Harm, Spell, cast, delay_syncs, delayed_syncs, harm, harm_text, harmed_files};
 pub(crate) use unsynced::Unsynced;
 
 use crate::base::chooser::roll;
@@ -126,7 +127,7 @@ pub struct SimDisk {
 
 /// An open file on a [`SimDisk`].
 #[derive(Debug)]
-pub struct SimFile {
+pub(crate) struct SimFile {
     inode: u32,
     process: Process,
     writable: bool,
@@ -136,7 +137,7 @@ pub struct SimFile {
 
 /// A directory lock on a [`SimDisk`], which is released when this value is dropped or its process dies.
 #[derive(Debug)]
-pub struct SimDirLock {
+struct SimDirLock {
     inode: u32,
     process: Process,
 }
@@ -306,6 +307,23 @@ impl SimDisk {
         SimDisk { process, held: None }
     }
 
+    #[track_caller]
+    pub(crate) fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
+        if mode == OpenMode::CreateNew {
+            let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(&self.resolve(disk, path)?))?;
+            return Ok(self.file(inode, true, 0));
+        }
+        read_only_op(self.process, |world, _| {
+            let present_path = self.resolve(&world.disk(self.process).borrow(), path)?;
+            let inode = world.disk(self.process).borrow_mut().open(&present_path)?;
+            world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
+            let describe = || path.display().to_string();
+            world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, describe);
+            let sync_failures = world.disk(self.process).borrow_mut().file_mut(inode).sync_failures;
+            Ok(self.file(inode, mode != OpenMode::Read, sync_failures))
+        })
+    }
+
     fn file(&self, inode: u32, writable: bool, sync_failures: u32) -> SimFile {
         SimFile { inode, process: self.process, writable, known_sync_failures: AtomicU32::new(sync_failures) }
     }
@@ -342,24 +360,8 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    type File = SimFile;
-    type DirLock = SimDirLock;
-
-    #[track_caller]
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
-        if mode == OpenMode::CreateNew {
-            let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(&self.resolve(disk, path)?))?;
-            return Ok(self.file(inode, true, 0));
-        }
-        read_only_op(self.process, |world, _| {
-            let present_path = self.resolve(&world.disk(self.process).borrow(), path)?;
-            let inode = world.disk(self.process).borrow_mut().open(&present_path)?;
-            world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
-            let describe = || path.display().to_string();
-            world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, describe);
-            let sync_failures = world.disk(self.process).borrow_mut().file_mut(inode).sync_failures;
-            Ok(self.file(inode, mode != OpenMode::Read, sync_failures))
-        })
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<aidb_env::File> {
+        Ok(Box::new(self.open_file(path, mode)?))
     }
 
     #[track_caller]
@@ -433,13 +435,13 @@ impl Disk for SimDisk {
     }
 
     #[track_caller]
-    fn lock_dir(&self, dir: &Path) -> io::Result<SimDirLock> {
+    fn lock_dir(&self, dir: &Path) -> io::Result<aidb_env::DirLock> {
         let inode = self.change(Event::LockDir, (dir, None), false, |disk| {
             let inode = disk.lock_dir(&self.resolve(disk, dir)?)?;
             self.note_locked(disk, dir, inode)?;
             Ok(inode)
         })?;
-        Ok(SimDirLock { inode, process: self.process })
+        Ok(Box::new(SimDirLock { inode, process: self.process }))
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
@@ -451,11 +453,20 @@ impl Disk for SimDisk {
         })
     }
 
+    fn hold_dir(&self, dir: &Path) -> io::Result<Option<std::sync::Arc<dyn Disk>>> {
+        Ok(Some(std::sync::Arc::new(self.holding(dir)?)))
+    }
+
+    fn share_held_dirs(&self) {
+        self.share_held();
+    }
+
     fn check_dirs(&self) -> io::Result<()> {
         self.check_present(None)
     }
 
-    fn check_file(&self, file: &SimFile, path: &Path, _end: u64) -> io::Result<()> {
+    fn check_file(&self, file: &aidb_env::File, path: &Path, _end: u64) -> io::Result<()> {
+        let file: &SimFile = (&**file as &dyn std::any::Any).downcast_ref().ok_or(io::ErrorKind::CrossesDevices)?;
         self.check_present(Some((path, file.inode)))
     }
 }

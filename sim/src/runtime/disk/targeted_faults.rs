@@ -2,7 +2,6 @@
 
 use super::DiskState;
 use super::state::{Node, ROOT, SECTOR_BYTES};
-use crate::SimEnv;
 use crate::host::world;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::{Process, Reason};
@@ -237,100 +236,98 @@ impl World {
 }
 
 #[doc(hidden)]
-impl SimEnv {
-    /// Corrupts a node's largest durable file whose path contains `pattern`, where `*` is a wildcard. The offset is
-    /// given in thousandths of the file length. Returns whether a file matched.
-    pub fn harm(&self, node: u8, pattern: &str, harm: Harm, thousandths: u16) -> bool {
-        let world = world();
-        let disk = world.disks[usize::from(node)].borrow();
-        let is_chosen = |(path, inode): &(String, u32)| {
-            pattern.split('*').all(|fragment| path.contains(fragment))
-                && !path.contains("/damaged/")
-                && disk.durable_bytes(*inode) > 0
-        };
-        let files = disk.all_paths().into_iter().filter(is_chosen);
-        let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
-        let offset = disk.durable_bytes(inode) * u64::from(thousandths % 1000) / 1000;
-        drop(disk);
-        self.corrupt_at(node, (&path, inode), offset, harm);
-        true
-    }
+/// Corrupts a node's largest durable file whose path contains `pattern`, where `*` is a wildcard. The offset is
+/// given in thousandths of the file length. Returns whether a file matched.
+pub fn harm(node: u8, pattern: &str, harm: Harm, thousandths: u16) -> bool {
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    let is_chosen = |(path, inode): &(String, u32)| {
+        pattern.split('*').all(|fragment| path.contains(fragment))
+            && !path.contains("/damaged/")
+            && disk.durable_bytes(*inode) > 0
+    };
+    let files = disk.all_paths().into_iter().filter(is_chosen);
+    let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
+    let offset = disk.durable_bytes(inode) * u64::from(thousandths % 1000) / 1000;
+    drop(disk);
+    corrupt_at(node, (&path, inode), offset, harm);
+    true
+}
 
-    /// Flips a bit in the node's durable table with the most occurrences of `text`; `thousandths` selects the
-    /// occurrence. This corrupts known keys regardless of each node's table layout. Returns whether a table matched.
-    pub fn harm_text(&self, node: u8, text: &[u8], thousandths: u16) -> bool {
-        let world = world();
-        let disk = world.disks[usize::from(node)].borrow();
-        let offsets = |inode| -> Vec<u64> {
-            let windows = (0..).zip(disk.file(inode).durable.windows(text.len()));
-            windows.filter(|(_, bytes)| *bytes == text).map(|(offset, _)| offset).collect()
-        };
-        let tables = disk.all_paths().into_iter().filter(|(path, _)| path.ends_with(".sst"));
-        let found = tables.map(|(path, inode)| (path, inode, offsets(inode))).max_by_key(|(.., offsets)| offsets.len());
-        drop(disk);
+/// Flips a bit in the node's durable table with the most occurrences of `text`; `thousandths` selects the
+/// occurrence. This corrupts known keys regardless of each node's table layout. Returns whether a table matched.
+pub fn harm_text(node: u8, text: &[u8], thousandths: u16) -> bool {
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    let offsets = |inode| -> Vec<u64> {
+        let windows = (0..).zip(disk.file(inode).durable.windows(text.len()));
+        windows.filter(|(_, bytes)| *bytes == text).map(|(offset, _)| offset).collect()
+    };
+    let tables = disk.all_paths().into_iter().filter(|(path, _)| path.ends_with(".sst"));
+    let found = tables.map(|(path, inode)| (path, inode, offsets(inode))).max_by_key(|(.., offsets)| offsets.len());
+    drop(disk);
 
-        let Some((path, inode, offsets)) = found else { return false };
-        let Some(offset) = offsets.get(offsets.len() * usize::from(thousandths) / 1000) else { return false };
-        self.corrupt_at(node, (&path, inode), *offset, Harm::Flip);
-        true
-    }
+    let Some((path, inode, offsets)) = found else { return false };
+    let Some(offset) = offsets.get(offsets.len() * usize::from(thousandths) / 1000) else { return false };
+    corrupt_at(node, (&path, inode), *offset, Harm::Flip);
+    true
+}
 
-    fn corrupt_at(&self, node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
-        let world = world();
-        let mut disk = world.disks[usize::from(node)].borrow_mut();
-        match harm {
-            Harm::Flip => {
-                let byte = disk.file(inode).durable[offset as usize] ^ 1;
-                disk.overlay((path, inode), offset, &[byte], "bit rot");
-            }
-            Harm::Cut => {
-                disk.truncate(inode, offset);
-                let until = disk.begin_sync(inode);
-                disk.sync(inode, until);
-            }
-            Harm::BadSector => disk.mark_bad(inode, offset, 1),
+fn corrupt_at(node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
+    let world = world();
+    let mut disk = world.disks[usize::from(node)].borrow_mut();
+    match harm {
+        Harm::Flip => {
+            let byte = disk.file(inode).durable[offset as usize] ^ 1;
+            disk.overlay((path, inode), offset, &[byte], "bit rot");
         }
-
-        let bytes = match harm {
-            Harm::Flip => offset..offset + 1,
-            Harm::Cut => 0..u64::MAX,
-            Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
-        };
-        disk.targeted_faults.corruptions.push(Corruption { inode, bytes, read_ns: None });
-        drop(disk);
-        add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
-        self.tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
+        Harm::Cut => {
+            disk.truncate(inode, offset);
+            let until = disk.begin_sync(inode);
+            disk.sync(inode, until);
+        }
+        Harm::BadSector => disk.mark_bad(inode, offset, 1),
     }
 
-    /// Injects a transient fault into a node's tables for `duration`.
-    pub fn cast(&self, node: u8, fault: Spell, duration: Duration) {
-        self.tell(|| format!("node {node}: {fault:?}, for {duration:?}"));
-        let world = world();
-        let until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
-        world.disks[usize::from(node)].borrow_mut().targeted_faults.transient = Some((fault, until_ns));
-    }
+    let bytes = match harm {
+        Harm::Flip => offset..offset + 1,
+        Harm::Cut => 0..u64::MAX,
+        Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
+    };
+    disk.targeted_faults.corruptions.push(Corruption { inode, bytes, read_ns: None });
+    drop(disk);
+    add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+    crate::runtime::env::tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
+}
 
-    /// Lists the corrupted files that remain on a node.
-    pub fn harmed_files(&self, node: u8) -> Vec<String> {
-        let world = world();
-        let disk = world.disks[usize::from(node)].borrow();
-        disk.all_paths()
-            .into_iter()
-            .filter(|(_, inode)| disk.targeted_faults.corruptions.iter().any(|corruption| corruption.inode == *inode))
-            .map(|(path, _)| path)
-            .collect()
-    }
+/// Injects a transient fault into a node's tables for `duration`.
+pub fn cast(node: u8, fault: Spell, duration: Duration) {
+    crate::runtime::env::tell(|| format!("node {node}: {fault:?}, for {duration:?}"));
+    let world = world();
+    let until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
+    world.disks[usize::from(node)].borrow_mut().targeted_faults.transient = Some((fault, until_ns));
+}
 
-    pub fn delayed_syncs(&self, node: u8) -> u64 {
-        world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
-    }
+/// Lists the corrupted files that remain on a node.
+pub fn harmed_files(node: u8) -> Vec<String> {
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    disk.all_paths()
+        .into_iter()
+        .filter(|(_, inode)| disk.targeted_faults.corruptions.iter().any(|corruption| corruption.inode == *inode))
+        .map(|(path, _)| path)
+        .collect()
+}
 
-    /// Delays every file sync on a node by `latency`, until `duration` has elapsed.
-    pub fn delay_syncs(&self, node: u8, latency: Duration, duration: Duration) {
-        self.tell(|| format!("node {node}: each sync takes {latency:?}, for {duration:?}"));
-        let world = world();
-        let targeted_faults = &mut world.disks[usize::from(node)].borrow_mut().targeted_faults;
-        targeted_faults.sync_ns = latency.as_nanos() as u64;
-        targeted_faults.until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
-    }
+pub fn delayed_syncs(node: u8) -> u64 {
+    world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
+}
+
+/// Delays every file sync on a node by `latency`, until `duration` has elapsed.
+pub fn delay_syncs(node: u8, latency: Duration, duration: Duration) {
+    crate::runtime::env::tell(|| format!("node {node}: each sync takes {latency:?}, for {duration:?}"));
+    let world = world();
+    let targeted_faults = &mut world.disks[usize::from(node)].borrow_mut().targeted_faults;
+    targeted_faults.sync_ns = latency.as_nanos() as u64;
+    targeted_faults.until_ns = world.core.borrow().now_ns + duration.as_nanos() as u64;
 }

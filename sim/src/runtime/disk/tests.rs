@@ -1,9 +1,9 @@
 //! Tests of the simulated disk's semantics.
 
 use crate::{
-    At, Exit, Fault, FaultConfig, FaultEvent, FaultPlan, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run,
+    At, Exit, Fault, FaultConfig, FaultEvent, FaultPlan, Harness, Loss, LossMode, Outcome, Simulated, WorldConfig, run,
 };
-use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
+use aidb::env::{Env, OpenMode, SyncKind, read_file, write_file_atomic};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn assert_passes(config: WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcom
 }
 
 /// Like [`assert_passes`], for a single process.
-fn run_single_process(config: WorldConfig, main: impl FnOnce(SimEnv) + 'static) -> Outcome {
+fn run_single_process(config: WorldConfig, main: impl FnOnce(Env) + 'static) -> Outcome {
     assert_passes(config, |harness| {
         harness.run_process(main);
     })
@@ -30,12 +30,12 @@ fn with_faults(events: Vec<FaultEvent>) -> WorldConfig {
     WorldConfig { plan: FaultPlan::Explicit(events), ..fault_free() }
 }
 
-fn create(env: &SimEnv, path: &str) -> crate::SimFile {
+fn create(env: &Env, path: &str) -> aidb_env::File {
     env.disk().open(Path::new(path), OpenMode::CreateNew).expect("a new file")
 }
 
 /// Creates a durable file with durable content.
-fn create_durable(env: &SimEnv, path: &str, bytes: &[u8]) -> crate::SimFile {
+fn create_durable(env: &Env, path: &str, bytes: &[u8]) -> aidb_env::File {
     let file = create(env, path);
     file.write_at(bytes, 0).unwrap();
     file.sync(SyncKind::All).expect("no faults are enabled");
@@ -52,7 +52,7 @@ fn content(harness: &Harness, path: &str) -> Option<Vec<u8>> {
 }
 
 /// Runs `main` followed by a power loss in `mode`, with many salts. Returns every distinct state that `/f` was left in.
-fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSet<Option<Vec<u8>>> {
+fn survivors(mode: LossMode, main: impl Fn(&Env) + Copy + 'static) -> BTreeSet<Option<Vec<u8>>> {
     let mut seen = BTreeSet::new();
     for salt in 0..300 {
         assert_passes(fault_free(), |harness| {
@@ -66,7 +66,7 @@ fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSe
 
 #[test]
 fn a_ranged_sync_leaves_later_bytes_unsynced() {
-    let main = |env: &SimEnv| {
+    let main = |env: &Env| {
         let file = create_durable(env, "/f", b"......");
         file.write_at(b"abcdefgh", 0).unwrap();
         file.truncate(5).unwrap();
@@ -149,7 +149,7 @@ fn sync_covers_what_was_written_before_it_began() {
                 let writer_file = std::sync::Arc::clone(&file);
                 let writer = env.spawn_local("writer", move || writer_file.write_at(b"late", 0).unwrap());
                 file.sync(SyncKind::Data).unwrap();
-                aidb::env::EnvJoin::join(writer);
+                writer.join();
             });
             harness.power_loss(Loss::ALL);
             lost += usize::from(content(harness, "/f").expect("the directory entry was synced").is_empty());
@@ -260,7 +260,7 @@ fn sectors_survive_in_any_subset_and_order() {
 
 #[test]
 fn lost_data_may_leave_zeros_or_garbage_behind() {
-    let grow = |env: &SimEnv| create_durable(env, "/f", b"head").write_at(&[7; 4096], 4).unwrap();
+    let grow = |env: &Env| create_durable(env, "/f", b"head").write_at(&[7; 4096], 4).unwrap();
     let zeros =
         survivors(LossMode::Sectors, grow).into_iter().flatten().any(|b| b.len() == 4100 && b[4..] == [0; 4096]);
     assert!(zeros, "never grown with zeros");

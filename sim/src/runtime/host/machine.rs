@@ -5,7 +5,6 @@
 
 use super::{process, world};
 use crate::runtime::scheduler::NODES_MAX;
-use aidb::env::Env;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,7 +25,7 @@ pub struct Machine {
     pub is_on: bool,
     /// The hostname does not resolve before this simulated time.
     pub named_from_ns: u64,
-    /// Overrides for [`Env::limit`] on this machine.
+    /// Overrides for `hooks::limit` on this machine.
     pub limits: BTreeMap<&'static str, u64>,
     /// Whether the disk reports that most reads go to the device, so that a server prefetches them.
     pub has_cold_reads: bool,

@@ -18,7 +18,7 @@ mod task;
 mod tcp;
 
 #[cfg(feature = "replicated-map")]
-pub use fibers::Fibers;
+pub(crate) use fibers::Fibers;
 pub use heap::CountingAllocator;
 pub(crate) use heap::freed_by;
 pub use heap::heap_balance;
@@ -30,17 +30,18 @@ pub use tcp::SocketFilter;
 pub(crate) use tcp::Tcp;
 pub use tcp::{Listener, Stream};
 
+use crate::SimDisk;
 use crate::runtime::exemptions::{Cause, Nodes, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::{self, World};
-use crate::{SimDisk, SimEnv};
+use aidb_env::Env;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 thread_local! {
-    /// The handles that [`disk`] has leaked. Later simulations on this thread reuse them, which bounds the leak.
-    static DISKS: RefCell<BTreeMap<(u8, u64), &'static SimDisk>> = RefCell::default();
+    /// The environments that [`env`] has made. Later simulations on this thread reuse them, since each is only an ID.
+    static ENVS: RefCell<BTreeMap<(u8, u64), Env>> = RefCell::default();
 }
 
 /// Returns the current simulation. Panics if called outside one.
@@ -57,15 +58,16 @@ pub fn process(world: &World) -> Process {
 }
 
 /// Returns the current fiber's environment.
-pub fn env() -> SimEnv {
-    SimEnv::new(process(&world()))
+pub fn env() -> Env {
+    let process = process(&world());
+    ENVS.with_borrow_mut(|envs| {
+        envs.entry((process.node, process.incarnation)).or_insert_with(|| process.env()).clone()
+    })
 }
 
 /// Returns the current fiber's disk.
-pub fn disk() -> &'static SimDisk {
-    let process = process(&world());
-    let leak_disk = || &*Box::leak(Box::new(SimDisk::new(process)));
-    DISKS.with_borrow_mut(|disks| *disks.entry((process.node, process.incarnation)).or_insert_with(leak_disk))
+pub fn disk() -> SimDisk {
+    SimDisk::new(process(&world()))
 }
 
 /// Adds a log line from the current process to the trace, if a trace is being recorded.

@@ -21,7 +21,7 @@ const SWITCH_POINTS_MAX: u64 = 3;
 /// What a survey needs to know about the protocol under test.
 #[derive(Clone, Copy)]
 pub struct Protocol {
-    /// Names the state change that an event from `Env::observe` announces, if any.
+    /// Names the state change that an event from `hooks::observe` announces, if any.
     pub state_change: fn(&dyn Any) -> Option<&'static str>,
     /// Returns a number that identifies the type of a frame between nodes.
     pub frame_type: fn(&bytes::Bytes) -> u64,

@@ -66,9 +66,9 @@ mod tests {
     use super::*;
     use crate::check::value::{Stamp, encode};
     use aidb::KeyRing;
-    use aidb::env::StdEnv;
     use aidb_engine::lsm::crypt::{FileKey, FileKind};
     use aidb_engine::lsm::manifest::format::put_file_header;
+    use aidb_env::Env;
 
     fn file(path: &str, bytes: Vec<u8>) -> FileContent {
         FileContent { path: path.into(), durable: bytes.clone(), bytes }
@@ -81,7 +81,7 @@ mod tests {
         assert!(check(&[file("/backups/x", plaintext)], "/db", true).unwrap_err().contains("offset 77"));
         let manifest = |number: u64| {
             let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
-            let key = FileKey::create(&StdEnv, Some(&ring), FileKind::Manifest, number);
+            let key = FileKey::create(&Env::current(), Some(&ring), FileKind::Manifest, number);
             let mut bytes = Vec::new();
             put_file_header(&mut bytes, number, key.as_ref());
             bytes

@@ -121,9 +121,6 @@ impl Command {
                 return Err(format!("{} contains no cases", path.display()));
             }
         }
-        if cases.iter().any(|case| !case.profile.can_run()) {
-            return Err("some of these cases need the server: use `cargo sim enum`".into());
-        }
 
         // Mix the profiles, so that a time limit does not always cut off the same one.
         aidb_sim::enumeration::shuffle(&mut cases, 0);

@@ -5,7 +5,6 @@
 
 mod check;
 mod combinations;
-mod delegate;
 mod diff;
 mod enumerate;
 mod meta;
@@ -148,7 +147,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 pub fn main() -> ExitCode {
     exit_on_broken_pipe();
     let command = Cli::parse().command;
-    let result = delegate::if_needed().and_then(|()| match command {
+    let result = match command {
         Command::Run(command) => command.run(),
         Command::Swarm(command) => command.run(),
         Command::Sweep(command) => command.run(),
@@ -163,7 +162,7 @@ pub fn main() -> ExitCode {
         Command::Mutants(command) => command.run(),
         Command::Marks(command) => command.run(),
         Command::Trials => trials::serve().map(|()| true),
-    });
+    };
 
     match result {
         Ok(true) => ExitCode::SUCCESS,

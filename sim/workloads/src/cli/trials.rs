@@ -24,8 +24,5 @@ fn parse(request: &str) -> Result<(Profile, u64), String> {
     let malformed = || format!("'{request}' is not a profile and a seed, such as 'engine 7'");
     let (name, seed) = request.split_once(' ').ok_or_else(malformed)?;
     let profile: Profile = name.parse()?;
-    if !profile.can_run() {
-        return Err(format!("profile {profile} needs the program sim-node"));
-    }
     Ok((profile, seed.parse().map_err(|_| malformed())?))
 }

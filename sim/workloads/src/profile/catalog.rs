@@ -70,11 +70,6 @@ impl Profile {
         matches!(self, Profile::Redis | Profile::Replica)
     }
 
-    /// Returns whether this binary can run the profile. Only `sim-node` includes the server.
-    pub fn can_run(self) -> bool {
-        !self.runs_server() || node::Program::installed().is_some()
-    }
-
     /// Generates the world and the workload of `seed`.
     pub(crate) fn generate(self, seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
         match self {

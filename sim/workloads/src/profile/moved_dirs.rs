@@ -10,11 +10,11 @@
 //! fails, and nothing is recreated. **Tripped by** `aof_ack_into_deleted_file`.
 
 use super::shared::{Shared, Subject};
-use aidb::env::{Disk, Env, EnvJoin, read_file};
+use aidb::env::{Disk, Env, read_file};
 use aidb::{Error, Result};
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
-use aidb_sim::{SimDisk, SimEnv, roll};
+use aidb_sim::{SimDisk, Simulated, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -116,7 +116,7 @@ impl Writes {
     }
 
     /// Writes every [`WRITERS`]th row from `first` on, until a write fails or the trial is over.
-    fn run(&self, env: &SimEnv, store: &impl Store, first: u32, mut random: Salted) {
+    fn run(&self, env: &Env, store: &impl Store, first: u32, mut random: Salted) {
         for row in (first..).step_by(WRITERS as usize) {
             if self.is_over.get() || !self.write(store, row, random.one_in(3)) {
                 return;
@@ -132,7 +132,7 @@ impl Writes {
 }
 
 /// Runs the trial, if the seed has one.
-pub(super) fn check<S: Store>(env: &SimEnv, shared: &Shared<impl Subject>, open: Open<'_, S>) {
+pub(super) fn check<S: Store>(env: &Env, shared: &Shared<impl Subject>, open: Open<'_, S>) {
     let mut random = Salted::new(roll(world().seed(), "moved directories", 0));
     if !random.one_in(TRIAL_ONE_IN) {
         return;
@@ -152,7 +152,7 @@ pub(super) fn check<S: Store>(env: &SimEnv, shared: &Shared<impl Subject>, open:
     env.tell(|| format!("the operator's mistake: {mistake:?}"));
 
     let result = Trial { env, open, cold, mistake }.run(&mut random);
-    let cleaned = delete(env.disk(), ROOT.as_ref());
+    let cleaned = delete(env.sim_disk(), ROOT.as_ref());
     match result.and(cleaned.map_err(Failure::from)) {
         Ok(()) => {}
         Err(Failure::Violation(kind, message)) => shared.fail(kind, message),
@@ -161,7 +161,7 @@ pub(super) fn check<S: Store>(env: &SimEnv, shared: &Shared<impl Subject>, open:
 }
 
 struct Trial<'a, S> {
-    env: &'a SimEnv,
+    env: &'a Env,
     open: Open<'a, S>,
     cold: Option<&'static str>,
     mistake: Mistake,
@@ -214,7 +214,7 @@ impl<S: Store> Trial<'_, S> {
         } else {
             self.check_deleted(&store, &writes, random)?;
         }
-        let now_there = contents(env.disk(), self.place().as_ref())?;
+        let now_there = contents(env.sim_disk(), self.place().as_ref())?;
         let differs = |path: &&PathBuf| now_there.get(*path) != left_behind.get(*path);
         match now_there.keys().chain(left_behind.keys()).find(differs) {
             Some(path) if self.mistake != Mistake::DeleteLog => {
@@ -234,7 +234,7 @@ impl<S: Store> Trial<'_, S> {
 
     /// Returns the contents of the [`place`](Self::place) afterwards.
     fn make_mistake(&self, writes: &Writes, has_successor: bool) -> io::Result<Contents> {
-        let disk = self.env.disk();
+        let disk = self.env.sim_disk();
         let place = Path::new(self.place());
         match self.mistake {
             Mistake::Move(dir) => disk.rename(dir.as_ref(), ASIDE.as_ref())?,

@@ -9,10 +9,10 @@ use super::Counts;
 use super::steps::{Ending, Segment, Step, StepId, split};
 use crate::check::errors::Complaint;
 use crate::check::evidence::{Stop, Time};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb::{Error, ErrorKind, Result};
 use aidb_sim::runtime::env::tell;
-use aidb_sim::{Harness, SimEnv, Violation};
+use aidb_sim::{Harness, Simulated, Violation};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -56,13 +56,13 @@ pub(super) trait Subject: Sized + 'static {
 
     /// Opens the subject, checks recovery, serves the clients, and closes or drops it. Returns whether the process is
     /// done.
-    fn serve_once(env: &SimEnv, shared: &Shared<Self>) -> bool;
+    fn serve_once(env: &Env, shared: &Shared<Self>) -> bool;
 
     /// Returns whether the same process reopens the subject after a failure, instead of exiting.
     fn same_process(state: &State<Self>) -> bool;
 
     /// Runs the process one last time, without faults: all data is read and checked, and `finished` is set.
-    fn finish(env: &SimEnv, shared: &Shared<Self>);
+    fn finish(env: &Env, shared: &Shared<Self>);
 
     /// Called between two processes if the first one finished its segment.
     fn between(_harness: &mut Harness, _shared: &Shared<Self>, _end: Self::End) {}
@@ -209,7 +209,7 @@ impl<S: Subject> Shared<S> {
     /// After a failed write the subject is closed and opened again, by another process or by the same one. The
     /// difference matters: data that failed to sync remains visible to the same process, but is lost for
     /// the next one.
-    pub(super) fn serve(&self, env: &SimEnv) {
+    pub(super) fn serve(&self, env: &Env) {
         for opening in 1.. {
             let done = S::serve_once(env, self);
             let should_reopen =
@@ -223,7 +223,7 @@ impl<S: Subject> Shared<S> {
     /// Runs each client on a separate fiber, using `client` to create it and `step` to execute its steps.
     pub(super) fn run_clients<C: 'static>(
         &self,
-        env: &SimEnv,
+        env: &Env,
         client: impl Fn(u8) -> C,
         step: fn(&mut C, StepId, &S::Op),
     ) {
@@ -281,7 +281,7 @@ impl<S: Subject> Shared<S> {
     /// Calls `call` up to [`ATTEMPTS`] times, recording each error. Gives up early on errors that satisfy `is_permanent`.
     pub(super) fn retry<T>(
         &self,
-        env: &SimEnv,
+        env: &Env,
         what: &str,
         is_permanent: impl Fn(&Error) -> bool,
         mut call: impl FnMut() -> Result<T>,

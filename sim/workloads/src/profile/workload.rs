@@ -15,7 +15,7 @@ use std::ops::Range;
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum Workload {
-    /// A workload for [`Profile::Engine`] or [`Profile::Txn`].
+    /// A workload for [`Profile::DB`] or [`Profile::Txn`].
     Engine(EngineWorkload),
     /// A workload for [`Profile::Aof`].
     Aof(AofWorkload),

@@ -4,14 +4,14 @@
 
 use super::support::run_once;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
+use aidb::env::{Env, OpenMode};
 use aidb::{KeyRing, Result};
 use aidb_engine::aof::archive::location;
 use aidb_engine::log::names::MANIFEST_DIR;
 use aidb_engine::log::verify::verify_store;
 use aidb_sim::host::block_on;
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{SimEnv, WorldConfig};
+use aidb_sim::{Simulated, WorldConfig};
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::path::Path;
@@ -39,7 +39,7 @@ fn records_reach_every_reader_and_only_the_right_archive() {
 }
 
 struct LogTrial<'a> {
-    env: &'a SimEnv,
+    env: &'a Env,
     records: Vec<Vec<u8>>,
 }
 

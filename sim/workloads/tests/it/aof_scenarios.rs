@@ -8,12 +8,13 @@
 //! These runs must also detect each of the log's planted bugs within a fixed number of seeds.
 #![allow(clippy::disallowed_types, reason = "the oracle is shared between fibers of one OS thread")]
 
-use aidb::env::{Disk, Env, EnvJoin};
+use aidb::env::Env;
 use aidb::{Error, ErrorKind};
 use aidb_engine::aof::{MARKS, PLANTED_BUGS};
 use aidb_engine::log::{Append, FrameKind, Log, LogOptions, Lsn};
+use aidb_env::hooks;
 use aidb_sim::test_scale::{is_whole, scaled};
-use aidb_sim::{Exit, Fault, FaultEvent, Harness, Outcome, Rate, SimEnv, WorldConfig, roll, run};
+use aidb_sim::{Exit, Fault, FaultEvent, Harness, Outcome, Rate, Simulated, WorldConfig, roll, run};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -125,7 +126,7 @@ fn reset_oracle(oracle: &mut Oracle, recovered: &[(u64, u64, u64)]) {
 }
 
 /// Runs the process once: recovers the log, checks it, and appends more frames.
-fn process(env: &SimEnv, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
+fn process(env: &Env, oracle: &Rc<RefCell<Oracle>>, plan: Plan, last: bool) {
     let closed = std::mem::take(&mut oracle.borrow_mut().closed);
     let mut recovered = Vec::new();
     let mut mismatch_lsn = None;
@@ -203,7 +204,7 @@ const AFTER_APPEND: [AfterAppend; 8] = {
     [Sync, Sync, Sync, Sync, WriteOut, Mark, Truncate, Yield]
 };
 
-fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan: Plan) -> Result<(), Error> {
+fn appender(env: &Env, log: &Log, oracle: &Rc<RefCell<Oracle>>, plan: Plan) -> Result<(), Error> {
     for _ in 0..plan.steps {
         oracle.borrow_mut().next += 1;
         let number = oracle.borrow().next;
@@ -237,7 +238,7 @@ fn appender(env: &SimEnv, log: &Log<SimEnv>, oracle: &Rc<RefCell<Oracle>>, plan:
                 drop(lock);
                 log.truncate_before(Lsn(before))?;
             }
-            AfterAppend::Yield => env.yield_point(),
+            AfterAppend::Yield => hooks::yield_point(),
         }
     }
     Ok(())

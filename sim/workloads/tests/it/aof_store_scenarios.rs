@@ -7,13 +7,13 @@
 use super::support::{finished, run_fault_free, run_once, run_with_state, shuffled};
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, FlushStrategy, Retention, SegmentStatus};
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, read_file};
+use aidb::env::{Env, OpenMode, read_file};
 use aidb::{ErrorKind, Result};
 use aidb_engine::log::{KeyRing, LogError, Visibility};
 use aidb_sim::host::block_on;
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Rate, SimArchive, SimEnv};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Rate, SimArchive, Simulated};
 use futures_core::Stream;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-type Log = Aof<SimEnv>;
+type Log = Aof;
 type Content = BTreeMap<u64, Vec<u8>>;
 
 const DIR: &str = "/log";
@@ -88,7 +88,7 @@ impl Oracle {
     }
 }
 
-fn open(env: &SimEnv, config: AofConfig) -> Result<Log> {
+fn open(env: &Env, config: AofConfig) -> Result<Log> {
     Aof::open(env.clone(), DIR, config).map(|(log, _)| log)
 }
 
@@ -117,7 +117,7 @@ fn reopened(harness: &mut Harness, config: AofConfig) -> Content {
 }
 
 /// Appends records, rolls segments and truncates the log. With an archive, this also uploads segments.
-fn run_workload(env: &SimEnv, oracle: &Oracle, config: AofConfig) -> Result<()> {
+fn run_workload(env: &Env, oracle: &Oracle, config: AofConfig) -> Result<()> {
     let log = open(env, config)?;
     for round in 0..3 {
         for number in 0..4 {

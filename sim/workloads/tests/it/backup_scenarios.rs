@@ -5,12 +5,12 @@ use super::support::{
     write_fails,
 };
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
-use aidb::env::{Disk, Env, EnvJoin};
-use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::env::Env;
+use aidb::lsm::{DB, KeyspaceOptions, Options, WriteBatch};
 use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, told};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Simulated, run};
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
@@ -20,13 +20,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const COPY: &str = "/copy";
 const BACKUPS: &str = "/backups";
 
-fn open(env: &SimEnv, dir: &str) -> Result<Db> {
-    Engine::open_in(env.clone(), dir, small())
+fn open(env: &Env, dir: &str) -> Result<Db> {
+    DB::open_in(env.clone(), dir, small())
 }
 
 /// Opens the database in `dir`, verifies it and reads it.
-fn read(env: &SimEnv, dir: &str) -> Result<[Content; 2]> {
-    let db = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..small() })?;
+fn read(env: &Env, dir: &str) -> Result<[Content; 2]> {
+    let db = DB::open_in(env.clone(), dir, Options { create_if_missing: false, ..small() })?;
     read_and_close(&db, both_keyspaces)
 }
 
@@ -39,7 +39,7 @@ fn put(db: &Db, key: &str, value: &str) -> Result<()> {
 }
 
 /// Writes tables in both keyspaces and leaves one unflushed write in the WAL. Round 1 also compacts.
-fn populate(env: &SimEnv, round: u32) -> Result<Db> {
+fn populate(env: &Env, round: u32) -> Result<Db> {
     let db = open(env, DIR)?;
     for number in 0..6 {
         put(&db, &format!("key {number}"), &format!("value {number} of round {round} {}", "x".repeat(200)))?;
@@ -280,8 +280,8 @@ fn read_only_view_is_consistent_during_writes() {
 }
 
 /// Opens a view and returns its newest batch number, after checking that every batch up to it is fully visible.
-fn check_view(env: &SimEnv, acknowledged: &AtomicU64) -> Option<u32> {
-    let view = match Engine::open_read_only_in(env.clone(), DIR, small()) {
+fn check_view(env: &Env, acknowledged: &AtomicU64) -> Option<u32> {
+    let view = match DB::open_read_only_in(env.clone(), DIR, small()) {
         Ok(view) => view,
         Err(error) if *error.kind() == ErrorKind::WouldBlock => return None,
         Err(error) => panic!("{error}"),

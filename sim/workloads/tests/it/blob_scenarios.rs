@@ -1,11 +1,12 @@
 //! Tests writing, relocating and deleting blob files by injecting a fault at each disk operation in turn.
 
 use super::support::{Content, DIR, Db, content, read_and_close, run_fault_free, run_with_state, sync_fails};
-use aidb::lsm::{Compression, Engine, Options};
+use aidb::lsm::{Compression, DB, Options};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::ops::repair::{RepairOptions, repair_in};
+use aidb_env::Env;
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
-use aidb_sim::{Harness, Loss, SimEnv};
+use aidb_sim::{Harness, Loss};
 use std::cell::RefCell;
 
 fn options() -> Options {
@@ -23,8 +24,8 @@ fn options() -> Options {
     }
 }
 
-fn open(env: &SimEnv) -> Result<Db> {
-    Engine::open_in(env.clone(), DIR, options())
+fn open(env: &Env) -> Result<Db> {
+    DB::open_in(env.clone(), DIR, options())
 }
 
 fn reopened(harness: &mut Harness) -> Content {
@@ -37,7 +38,7 @@ fn large_value(number: u32, round: u32) -> String {
 
 /// Overwrites most values, so that compaction relocates the rest and deletes the old blob files. Records acknowledged
 /// writes in `acknowledged`.
-fn run_gc_workload(env: &SimEnv, acknowledged: &RefCell<Content>) -> Result<()> {
+fn run_gc_workload(env: &Env, acknowledged: &RefCell<Content>) -> Result<()> {
     let db = open(env)?;
     let put = |number: u32, round: u32| {
         let key = format!("key {number}");

@@ -2,11 +2,11 @@
 //! which must be within the limit normally and exceed it when a bug is planted.
 
 use super::support::{DIR, Db, finished, verified, with_planted_bug};
-use aidb::env::{Disk, Env};
-use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::env::Env;
+use aidb::lsm::{Compression, DB, Durability, KeyspaceOptions, Options, WriteBatch};
 use aidb::{ErrorKind, Result};
 use aidb_engine::lsm::BOUND_PLANTED_BUGS;
-use aidb_sim::{SimEnv, run, story};
+use aidb_sim::{run, story};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ const VALUE_BYTES: u64 = 8000;
 fn measure<T: Copy + 'static>(
     bug: Option<&str>,
     capacity_bytes: Option<u64>,
-    workload: impl FnOnce(&SimEnv) -> Result<T> + 'static,
+    workload: impl FnOnce(&Env) -> Result<T> + 'static,
 ) -> T {
     assert!(bug.is_none_or(|bug| BOUND_PLANTED_BUGS.iter().any(|(name, _)| *name == bug)));
     let mut config = with_planted_bug(bug, story::world(Vec::new()));
@@ -53,7 +53,7 @@ fn put(db: &Db, number: u64) -> Result<()> {
 }
 
 /// Issues small writes for `seconds` to keep the engine from going idle.
-fn keep_busy(env: &SimEnv, db: &Db, seconds: u64) -> Result<()> {
+fn keep_busy(env: &Env, db: &Db, seconds: u64) -> Result<()> {
     for _ in 0..5 * seconds {
         match db.put("heartbeat", "") {
             Err(error) if *error.kind() != ErrorKind::NoSpace => return Err(error),
@@ -66,7 +66,7 @@ fn keep_busy(env: &SimEnv, db: &Db, seconds: u64) -> Result<()> {
 /// Returns the peak memory usage with many keyspaces.
 fn peak_keyspace_memory(bug: Option<&str>) -> u64 {
     measure(bug, None, |env| {
-        let db = Engine::open_in(env.clone(), DIR, Options { memory_bytes: Some(BUDGET as usize), ..options() })?;
+        let db = DB::open_in(env.clone(), DIR, Options { memory_bytes: Some(BUDGET as usize), ..options() })?;
         let open = |number: u32| db.keyspace(&number.to_string(), KeyspaceOptions::default());
         let keyspaces = (0..16).map(open).collect::<Result<Vec<_>>>()?;
         let mut peak = 0;
@@ -93,7 +93,7 @@ fn peak_index_memory(bug: Option<&str>) -> u64 {
     measure(bug, None, |env| {
         let key = |number: u64| format!("{:03}{:700}{number:06}", number / 50, "");
         let options = Options { memory_bytes: Some(BUDGET as usize), block_bytes: 512, ..options() };
-        let db = Engine::open_in(env.clone(), DIR, options)?;
+        let db = DB::open_in(env.clone(), DIR, options)?;
         let mut peak = 0;
         for first in (0..6000).step_by(100) {
             let mut batch = WriteBatch::new();
@@ -135,7 +135,7 @@ fn space_ratio(bug: Option<&str>, removal: Removal, separated_value_bytes_min: O
             separated_value_bytes_min,
             ..options()
         };
-        let db = Engine::open_in(env.clone(), DIR, options)?;
+        let db = DB::open_in(env.clone(), DIR, options)?;
         for number in scattered(KEYS) {
             put(&db, number)?;
         }
@@ -190,7 +190,7 @@ fn resumes_after_deletes(bug: Option<&str>) -> bool {
     const CAPACITY: u64 = 16 << 20;
     measure(bug, Some(CAPACITY), |env| {
         let options = Options { memtable_bytes: 1 << 20, table_bytes: 1 << 20, ..options() };
-        let db = Engine::open_in(env.clone(), DIR, options)?;
+        let db = DB::open_in(env.clone(), DIR, options)?;
         let is_nearly_full = db.nearly_full_flag();
         let mut keys = Vec::new();
         for number in 0.. {
@@ -226,7 +226,7 @@ fn deletes_free_space_without_room_for_full_compaction() {
 #[test]
 fn tiny_disk_can_be_filled_and_freed_repeatedly() {
     let background_errors = measure(None, Some(24 << 20), |env| {
-        let db = Engine::open_in(env.clone(), DIR, options())?;
+        let db = DB::open_in(env.clone(), DIR, options())?;
         let is_nearly_full = db.nearly_full_flag();
         let mut numbers = scattered(10_000);
         let mut keys = Vec::new();
@@ -252,7 +252,7 @@ fn tiny_disk_can_be_filled_and_freed_repeatedly() {
 fn shrinking_values_frees_space_during_writes() {
     for separated_value_bytes_min in [None, Some(1000)] {
         let remaining_bytes = measure(None, None, move |env| {
-            let db = Engine::open_in(env.clone(), DIR, Options { separated_value_bytes_min, ..options() })?;
+            let db = DB::open_in(env.clone(), DIR, Options { separated_value_bytes_min, ..options() })?;
             for number in 0..500 {
                 put(&db, number)?;
             }
@@ -270,7 +270,7 @@ fn shrinking_values_frees_space_during_writes() {
 #[test]
 fn counters_among_large_values_cause_no_flushes() {
     let flushes = measure(None, None, |env| {
-        let db = Engine::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(1000), ..options() })?;
+        let db = DB::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(1000), ..options() })?;
         let count = |round: u8| -> aidb::Result<()> {
             for number in 0..600 {
                 db.put(format!("counter {number}"), [round])?;

@@ -1,11 +1,11 @@
 //! Moves tables to the cold directory and back, injecting a crash, power loss or disk error at each operation in turn.
 
 use super::support::{DIR, fail_everywhere, run_with_state, small, sync_fails, verified};
-use aidb::env::{Disk, Env};
-use aidb::lsm::{ColdStorage, Engine, Options};
+use aidb::env::Env;
+use aidb::lsm::{ColdStorage, DB, Options};
 use aidb_engine::base::Result;
 use aidb_sim::story::{files, healed, world};
-use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, WorldConfig, run};
 use std::cell::Cell;
 
 const COLD: &str = "/cold";
@@ -13,9 +13,9 @@ const COLD: &str = "/cold";
 const KEYS: u32 = 24;
 
 /// Opens the engine with `levels` levels in cold storage.
-fn open(env: &SimEnv, levels: usize) -> Result<Engine<SimEnv>> {
+fn open(env: &Env, levels: usize) -> Result<DB> {
     let options = Options { table_bytes: 1 << 10, cold: Some(ColdStorage { dir: COLD.into(), levels }), ..small() };
-    Engine::open_in(env.clone(), DIR, options)
+    DB::open_in(env.clone(), DIR, options)
 }
 
 fn key(number: u32) -> String {
@@ -23,7 +23,7 @@ fn key(number: u32) -> String {
 }
 
 /// Writes keys, and moves all tables to the cold directory and back; `written` counts the acknowledged keys.
-fn workload(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
+fn workload(env: &Env, written: &Cell<u32>) -> Result<()> {
     for levels in [1, 0, 2] {
         let db = open(env, levels)?;
         for number in written.get()..written.get() + KEYS / 3 {
@@ -39,14 +39,14 @@ fn workload(env: &SimEnv, written: &Cell<u32>) -> Result<()> {
     Ok(())
 }
 
-fn check(env: &SimEnv, written: u32) -> Result<()> {
+fn check(env: &Env, written: u32) -> Result<()> {
     let db = open(env, 1)?;
     for number in 0..written {
         assert!(db.get(key(number))?.is_some(), "key {number} of {written} is lost");
     }
     verified(&db)?.force_compaction()?;
     db.close()?;
-    let view = Engine::open_read_only_in(env.clone(), DIR, Options::default())?;
+    let view = DB::open_read_only_in(env.clone(), DIR, Options::default())?;
     assert!(view.iter().count() as u32 >= written);
     let cold = env.disk().list(COLD.as_ref());
     assert!(written == 0 || cold.is_ok_and(|entries| entries.len() > 2), "expected LOCK, COLD and a table");

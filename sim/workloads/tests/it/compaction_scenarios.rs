@@ -4,19 +4,19 @@
 
 use super::support::{DIR, Db, run_once, run_with_state, shuffled, small, verified, with_planted_bug};
 use aidb::Result;
-use aidb::env::{Env, EnvJoin};
-use aidb::lsm::{Engine, KeyspaceOptions, Options, Snapshot};
+use aidb::env::Env;
+use aidb::lsm::{DB, KeyspaceOptions, Options, Snapshot};
+use aidb_sim::Violation;
 use aidb_sim::story::{crash_at_each, healed, world};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{SimEnv, Violation};
 use std::cell::Cell;
 
-fn open(env: &SimEnv, background_threads: usize) -> Result<Db> {
+fn open(env: &Env, background_threads: usize) -> Result<Db> {
     let options = Options { l0_compaction_files: 1, level_size_multiplier: 2, levels_max: 4, ..small() };
-    Engine::open_in(env.clone(), DIR, Options { background_threads, ..options })
+    DB::open_in(env.clone(), DIR, Options { background_threads, ..options })
 }
 
-fn check_snapshots(snapshots: &[(u32, Snapshot<SimEnv>)]) -> Result<()> {
+fn check_snapshots(snapshots: &[(u32, Snapshot)]) -> Result<()> {
     for (round, snapshot) in snapshots {
         let value = snapshot.get("hot")?.expect("the key should exist");
         assert!(

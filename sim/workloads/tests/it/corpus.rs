@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 fn cases() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim");
     let mut cases: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    // Skip the subdirectory with full-node cases, which `sim/node` tests.
+    // Skip the subdirectory with full-node cases, which the `nodes` tests replay.
     cases.retain(|path| path.is_file());
     cases.sort();
     cases

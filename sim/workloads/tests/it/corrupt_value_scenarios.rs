@@ -3,12 +3,12 @@
 use super::support::{
     DIR, Db, content, run_fault_free, run_once, run_with_state, shuffled, sync_fails, verified, with_planted_bug,
 };
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, SyncKind, read_file};
+use aidb::env::{Env, OpenMode, SyncKind, read_file};
 use aidb::lsm::merge::Append;
 use aidb::lsm::{CompactionFilter, Verdict};
-use aidb::{CompactionStyle, Compression, CorruptValue, Engine, KeyRing, KeyspaceOptions, Options, Result};
+use aidb::{CompactionStyle, Compression, CorruptValue, DB, KeyRing, KeyspaceOptions, Options, Result};
 use aidb_sim::story::{at_each, crash_at_each, healed};
-use aidb_sim::{Harness, Loss, Outcome, SimEnv};
+use aidb_sim::{Harness, Loss, Outcome};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ fn options() -> Options {
     }
 }
 
-fn open(env: &SimEnv, options: Options) -> Result<Db> {
-    Engine::open_in(env.clone(), DIR, options)
+fn open(env: &Env, options: Options) -> Result<Db> {
+    DB::open_in(env.clone(), DIR, options)
 }
 
 fn large(text: &str) -> String {
@@ -48,7 +48,7 @@ fn write_others(db: &Db) -> Result<()> {
     db.flush()
 }
 
-fn corrupt(env: &SimEnv) -> std::io::Result<()> {
+fn corrupt(env: &Env) -> std::io::Result<()> {
     for entry in env.disk().list(Path::new(DIR))?.iter().filter(|entry| entry.name.to_string_lossy().ends_with(".val"))
     {
         let path = Path::new(DIR).join(&entry.name);
@@ -63,7 +63,7 @@ fn corrupt(env: &SimEnv) -> std::io::Result<()> {
 }
 
 /// Stores a doomed value for `bad` above an older one, which must never reappear.
-fn open_populated(env: &SimEnv) -> Result<Db> {
+fn open_populated(env: &Env) -> Result<Db> {
     let db = open(env, options())?;
     db.put("bad", "older")?;
     db.force_compaction()?;

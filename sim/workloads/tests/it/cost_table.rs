@@ -9,8 +9,7 @@ mod sheet;
 
 use super::support::{DIR, Db, finished};
 use aidb::env::Env;
-use aidb::lsm::{Durability, Engine, Options, Statistics, WriteBatch};
-use aidb_sim::SimEnv;
+use aidb::lsm::{DB, Durability, Options, Statistics, WriteBatch};
 use aidb_sim::story::told;
 use sheet::{Column, Sheet};
 use std::path::{Path, PathBuf};
@@ -28,7 +27,7 @@ fn key(number: u64) -> [u8; 8] {
 }
 
 /// Writes scattered keys with incompressible values.
-fn fill(env: &SimEnv, db: &Db, numbers: std::ops::Range<u64>) {
+fn fill(env: &Env, db: &Db, numbers: std::ops::Range<u64>) {
     let mut batch = WriteBatch::new();
     for number in numbers {
         let value: Vec<u8> = (0..VALUE_BYTES / 4).flat_map(|_| (env.rand_u64() as u32).to_be_bytes()).collect();
@@ -52,9 +51,9 @@ fn lookups_per_scan(db: &Db) -> f64 {
 
 /// Measures scans after a bulk load has left several tables in L0. Those tables must eventually be compacted, even
 /// though writes keep the engine from going idle.
-fn scans_after_a_fill(env: &SimEnv) -> f64 {
+fn scans_after_a_fill(env: &Env) -> f64 {
     let options = Options { durability: Durability::Os, l0_compaction_files: 8, ..Options::default() };
-    let db = Engine::open_in(env.clone(), DIR, options).unwrap();
+    let db = DB::open_in(env.clone(), DIR, options).unwrap();
     for table in 0..7 {
         fill(env, &db, table * 300..(table + 1) * 300);
         db.flush().unwrap();
@@ -72,7 +71,7 @@ fn scans_after_a_fill(env: &SimEnv) -> f64 {
 }
 
 /// Returns the bytes per entry written by flushes and compactions, and the bytes per entry stored in tables.
-fn load(env: &SimEnv) -> [f64; 2] {
+fn load(env: &Env) -> [f64; 2] {
     const ENTRIES: u64 = 6000;
     let options = Options {
         durability: Durability::Os,
@@ -82,7 +81,7 @@ fn load(env: &SimEnv) -> [f64; 2] {
         background_threads: 1,
         ..Options::default()
     };
-    let db = Engine::open_in(env.clone(), DIR, options).unwrap();
+    let db = DB::open_in(env.clone(), DIR, options).unwrap();
     for first in (0..ENTRIES).step_by(50) {
         fill(env, &db, first..first + 50);
         // Pace the writes so that compaction keeps up.
@@ -117,7 +116,7 @@ fn replicated_calls() {
     use aidb::replicated::{Cluster, Replicated};
     use std::cell::RefCell;
 
-    type Map = Replicated<SimEnv>;
+    type Map = Replicated;
     type Call = fn(&Map, u64) -> aidb::Result<()>;
     const STEPS: u64 = 10;
     const COLUMNS: &[Column] = &[

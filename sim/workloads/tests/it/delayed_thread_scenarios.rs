@@ -2,13 +2,13 @@
 //! point is a call where the scheduler may switch threads.
 
 use super::support::{DIR, Db, run_once, with_planted_bug};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb::lsm::merge::Append;
-use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::lsm::{DB, KeyspaceOptions, Options, WriteBatch};
 use aidb_engine::lsm::BEHIND_PLANTED_BUGS;
 use aidb_sim::story::world;
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{At, Fault, FaultEvent, SimEnv, Violation};
+use aidb_sim::{At, Fault, FaultEvent, Simulated, Violation};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 const DELAY: Fault = Fault::Behind { ns: 50_000_000 };
 
 /// Takes snapshots of a key that another thread overwrites, flushes and compacts.
-fn snapshot_during_compaction(env: &SimEnv, db: &Db) {
+fn snapshot_during_compaction(env: &Env, db: &Db) {
     db.put("key", "first").expect("no I/O errors are injected");
     let reader_db = db.clone();
     let reader = env.spawn_local("reader", move || {
@@ -34,7 +34,7 @@ fn snapshot_during_compaction(env: &SimEnv, db: &Db) {
 }
 
 /// Scans while another thread repeatedly ingests two keys and then writes a third.
-fn scan_during_ingest(env: &SimEnv, db: &Db) {
+fn scan_during_ingest(env: &Env, db: &Db) {
     let write = |round| {
         db.ingest([("a", [round]), ("b", [round])]).expect("no I/O errors are injected");
         db.put("c", [round]).expect("no I/O errors are injected");
@@ -55,7 +55,7 @@ fn scan_during_ingest(env: &SimEnv, db: &Db) {
 }
 
 /// Merges into two values that expire together, while one of them is compacted after it has expired.
-fn merge_during_expiry(env: &SimEnv, db: &Db) {
+fn merge_during_expiry(env: &Env, db: &Db) {
     const TTL: Duration = Duration::from_millis(20);
     let options = KeyspaceOptions { merge_operator: Some(Arc::new(Append::new(""))), ..KeyspaceOptions::default() };
     let keyspaces =
@@ -86,10 +86,10 @@ fn merge_during_expiry(env: &SimEnv, db: &Db) {
 }
 
 /// Runs the scenario with a delay at every `step`th switch point in turn, and returns the first violation.
-fn first_violation(scenario: fn(&SimEnv, &Db), step: u64, planted: Option<&str>) -> Option<Violation> {
+fn first_violation(scenario: fn(&Env, &Db), step: u64, planted: Option<&str>) -> Option<Violation> {
     let runs = (0..).step_by(step as usize).map(|at| {
         run_once(&with_planted_bug(planted, world(vec![FaultEvent { at: At::Point(at), fault: DELAY }])), move |env| {
-            let db = Engine::open_in(env.clone(), DIR, Options::default())?;
+            let db = DB::open_in(env.clone(), DIR, Options::default())?;
             scenario(env, &db);
             db.close()
         })

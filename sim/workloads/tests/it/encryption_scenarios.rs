@@ -1,14 +1,15 @@
 //! Tests key rotation by injecting a crash and a power loss at each disk operation in turn.
 
 use super::support::{Content, DIR, collected, finished, read_and_close, verified};
-use aidb::lsm::{Engine, KeyspaceOptions, Options};
+use aidb::lsm::{DB, KeyspaceOptions, Options};
 use aidb::{ErrorKind, KeyRing};
 use aidb_engine::base::Result;
+use aidb_env::Env;
+use aidb_sim::Harness;
 use aidb_sim::story::{crash_at_each, files, flip, healed, process, told};
-use aidb_sim::{Harness, SimEnv};
 
 /// Opens the engine with the keys `ids`; new files use `current`.
-fn open(env: &SimEnv, current: u32, ids: &[u32]) -> Result<Engine<SimEnv>> {
+fn open(env: &Env, current: u32, ids: &[u32]) -> Result<DB> {
     let encryption = Some(KeyRing::new(current, ids.iter().map(|id| (*id, [*id as u8; 32])))?);
     let options = Options {
         memtable_bytes: 4 << 10,
@@ -20,16 +21,16 @@ fn open(env: &SimEnv, current: u32, ids: &[u32]) -> Result<Engine<SimEnv>> {
         encryption,
         ..Options::default()
     };
-    Engine::open_in(env.clone(), DIR, options)
+    DB::open_in(env.clone(), DIR, options)
 }
 
-fn read(db: &Engine<SimEnv>) -> Result<Content> {
+fn read(db: &DB) -> Result<Content> {
     let other = db.keyspace("secret", KeyspaceOptions::default())?;
     collected(db.iter().chain(other.iter()))
 }
 
 /// Writes tables in two keyspaces, and leaves some unflushed data in the WAL.
-fn populate(env: &SimEnv, key: u32, ids: &[u32]) -> Result<Content> {
+fn populate(env: &Env, key: u32, ids: &[u32]) -> Result<Content> {
     let db = open(env, key, ids)?;
     let other = db.keyspace("secret", KeyspaceOptions::default())?;
     for number in 0..9 {

@@ -3,10 +3,11 @@
 
 use crate::cli::sim;
 use crate::support::said;
-use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use aidb::{Engine, Options};
+use aidb::env::{Env, OpenMode, SyncKind};
+use aidb::{DB, Options};
+use aidb_env::hooks;
 use aidb_sim::story::process;
-use aidb_sim::{At, Exit, Fault, FaultConfig, FaultEvent, Loss, LossMode, SimEnv, Test, WorldConfig, roll};
+use aidb_sim::{At, Exit, Fault, FaultConfig, FaultEvent, Loss, LossMode, Test, WorldConfig, roll};
 use aidb_workloads::profile::Profile;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,18 +16,18 @@ use std::path::Path;
 use std::rc::Rc;
 
 /// A durable counter, which must never fall below the highest value that it has shown.
-type Counter = fn(&SimEnv, &Cell<u64>) -> Result<(), Box<dyn Error>>;
+type Counter = fn(&Env, &Cell<u64>) -> Result<(), Box<dyn Error>>;
 
 fn show(shown: &Cell<u64>, count: u64) {
     assert!(shown.replace(count) <= count, "the counter went back");
 }
 
 /// Counts to `END` with one file for each number.
-fn count_in_files<const END: u64>(env: &SimEnv, shown: &Cell<u64>) -> Result<(), Box<dyn Error>> {
+fn count_in_files<const END: u64>(env: &Env, shown: &Cell<u64>) -> Result<(), Box<dyn Error>> {
     let disk = env.disk();
     let dir = Path::new("/counter");
     disk.create_dir_all(dir)?;
-    if !env.planted("recovery_not_synced") {
+    if !hooks::planted("recovery_not_synced") {
         disk.sync_dir(dir)?;
     }
     show(shown, disk.list(dir)?.len() as u64);
@@ -39,8 +40,8 @@ fn count_in_files<const END: u64>(env: &SimEnv, shown: &Cell<u64>) -> Result<(),
     Ok(())
 }
 
-fn count_in_engine(env: &SimEnv, shown: &Cell<u64>) -> Result<(), Box<dyn Error>> {
-    let db = Engine::open_in(env.clone(), "/db", Options { memtable_bytes: 16 << 10, ..Options::default() })?;
+fn count_in_engine(env: &Env, shown: &Cell<u64>) -> Result<(), Box<dyn Error>> {
+    let db = DB::open_in(env.clone(), "/db", Options { memtable_bytes: 16 << 10, ..Options::default() })?;
     show(shown, db.get("count")?.map_or(0, |value| value[0].into()));
     for count in shown.get() + 1..=3 {
         db.put("count", [count as u8])?;

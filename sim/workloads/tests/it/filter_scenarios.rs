@@ -1,17 +1,16 @@
 //! Tests that compaction filters do not affect snapshots taken during the compaction.
 
 use super::support::{run_once, with_planted_bug};
-use aidb::lsm::{CompactionFilter, Engine, Options, Snapshot, Verdict};
+use aidb::lsm::{CompactionFilter, DB, Options, Snapshot, Verdict};
 use aidb_engine::lsm::FILTER_PLANTED_BUGS;
-use aidb_sim::SimEnv;
 use aidb_sim::story::world;
 use std::sync::{Arc, OnceLock};
 
 /// A filter that takes a snapshot when it is first called, and removes every entry.
 #[derive(Default)]
 struct SnapshottingFilter {
-    db: OnceLock<Engine<SimEnv>>,
-    early_snapshot: OnceLock<Snapshot<SimEnv>>,
+    db: OnceLock<DB>,
+    early_snapshot: OnceLock<Snapshot>,
 }
 
 impl CompactionFilter for SnapshottingFilter {
@@ -31,7 +30,7 @@ fn check_snapshot(planted: Option<&str>) -> Option<String> {
         let filter_state = Arc::new(SnapshottingFilter::default());
         let compaction_filter = Some(Arc::clone(&filter_state) as Arc<dyn CompactionFilter>);
         let options = Options { compaction_filter, ..Options::default() };
-        let db = Engine::open_in(env.clone(), "/db", options).expect("no I/O errors are injected");
+        let db = DB::open_in(env.clone(), "/db", options).expect("no I/O errors are injected");
         for number in 0..20 {
             db.put(format!("key {number}"), "value").expect("no I/O errors are injected");
         }

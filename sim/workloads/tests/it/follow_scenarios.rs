@@ -2,15 +2,16 @@
 //! its stored offset.
 
 use super::support::{fail_everywhere, power_fails, small};
-use aidb::lsm::Engine;
+use aidb::lsm::DB;
 use aidb_engine::base::Result;
+use aidb_env::Env;
 use aidb_redis::command::db::Follower;
 use aidb_redis::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan, find_command};
 use aidb_redis::persistence::append_only::format::{Found, parse, put_command};
 use aidb_redis::psync::ReplicationId;
 use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, process};
-use aidb_sim::{FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{FaultEvent, Loss, Outcome, WorldConfig, run};
 use std::sync::Arc;
 
 /// A time at which the key `due` has expired.
@@ -40,12 +41,12 @@ fn stream() -> Vec<u8> {
     bytes
 }
 
-fn open(env: &SimEnv) -> Result<Databases<SimEnv>> {
-    Databases::open(Arc::new(EngineStore::new(Engine::open_in(env.clone(), "/db", small())?)), 2)
+fn open(env: &Env) -> Result<Databases> {
+    Databases::open(Arc::new(EngineStore::new(DB::open_in(env.clone(), "/db", small())?)), 2)
 }
 
 /// Runs a client command and returns its reply.
-fn query(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&str]) -> String {
+fn query(databases: &Databases, context: Context, db: usize, words: &[&str]) -> String {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let (run, spec) = find_command(&args).expect("a known command");
     let mut plan = Plan::new();
@@ -58,7 +59,7 @@ fn query(databases: &Databases<SimEnv>, context: Context, db: usize, words: &[&s
 }
 
 /// Resumes the stream from the stored offset, interleaving client reads and active expiry.
-fn apply_stream(env: &SimEnv) -> Result<()> {
+fn apply_stream(env: &Env) -> Result<()> {
     let databases = open(env)?;
     let stream = stream();
     let now = Context { now_ms: 0, ..AFTER_EXPIRY };
@@ -92,7 +93,7 @@ fn apply_stream(env: &SimEnv) -> Result<()> {
 }
 
 /// Applies the rest of the stream and checks the final data.
-fn check(env: &SimEnv) -> Result<()> {
+fn check(env: &Env) -> Result<()> {
     apply_stream(env)?;
     let databases = open(env)?;
     assert_eq!(databases.check()?, Vec::<String>::new());

@@ -2,12 +2,12 @@
 //! survive.
 
 use super::support::{fail_everywhere, run_with_state, small, with_planted_bug};
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb::lsm::Engine;
+use aidb::env::{Env, OpenMode};
+use aidb::lsm::DB;
 use aidb::{ErrorKind, Result};
 use aidb_engine::log::{Append, FrameKind, Log, LogOptions};
 use aidb_sim::story::{healed, process, world};
-use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, WorldConfig, run};
 use std::cell::RefCell;
 use std::path::Path;
 
@@ -26,7 +26,7 @@ fn with_copy_on_write(config: &WorldConfig) -> WorldConfig {
 }
 
 /// Opens the log, and returns the first byte of each record in it.
-fn open_log(env: &SimEnv, segment_bytes: u64) -> Result<(Log<SimEnv>, Vec<u8>)> {
+fn open_log(env: &Env, segment_bytes: u64) -> Result<(Log, Vec<u8>)> {
     let mut recovered = Vec::new();
     let options = LogOptions { segment_bytes, ..LogOptions::default() };
     let (log, _) = Log::open(env.clone(), Path::new("/wal"), options, &mut |frame| {
@@ -65,7 +65,7 @@ fn rejected_records(config: &WorldConfig) -> Outcome {
 fn rejected_edits(config: &WorldConfig) -> Outcome {
     run(&with_copy_on_write(config), |harness| {
         let acknowledged = run_with_state(harness, |env, acknowledged: &RefCell<Vec<u8>>| {
-            let Ok(db) = Engine::open_in(env.clone(), "/db", small()) else { return };
+            let Ok(db) = DB::open_in(env.clone(), "/db", small()) else { return };
             for number in 0..9u8 {
                 if db.put([number], "value").is_ok() {
                     acknowledged.borrow_mut().push(number);
@@ -76,7 +76,7 @@ fn rejected_edits(config: &WorldConfig) -> Outcome {
         });
         let acknowledged = acknowledged.borrow().clone();
         healed(harness, move |env| {
-            let db = Engine::open_in(env.clone(), "/db", small())?;
+            let db = DB::open_in(env.clone(), "/db", small())?;
             assert!(db.validate_integrity()?.is_sound());
             for number in acknowledged {
                 assert!(db.get([number])?.is_some(), "key {number} was acknowledged");
@@ -105,7 +105,8 @@ fn long_tail(config: &WorldConfig) -> Outcome {
             return;
         }
 
-        let disk = harness.env().disk().clone();
+        let env = harness.env();
+        let disk = env.disk();
         let free = disk.free_space(Path::new("/")).expect("no I/O errors are injected");
         let filler = disk.open(Path::new("/filler"), OpenMode::CreateNew).expect("no I/O errors are injected");
         filler.write_at(&vec![1; free as usize], 0).expect("the filler should fit");

@@ -2,10 +2,10 @@
 
 use super::support::{Content, DIR, Db, content, run_fault_free, verified};
 use aidb::Result;
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
-use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
-use aidb_sim::SimEnv;
-use aidb_sim::runtime::disk::Spell;
+use aidb::env::{Env, OpenMode};
+use aidb::lsm::{Compression, DB, Durability, KeyspaceOptions, Options, WriteBatch};
+use aidb_sim::Simulated;
+use aidb_sim::runtime::disk::{Spell, cast};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -42,8 +42,8 @@ fn put_all(db: &Db, numbers: Range<u64>, value: &[u8]) -> Result<()> {
 }
 
 /// Opens an engine with all keys in the last level.
-fn open_loaded(env: &SimEnv, options: Options) -> Result<Db> {
-    let db = Engine::open_in(env.clone(), DIR, options)?;
+fn open_loaded(env: &Env, options: Options) -> Result<Db> {
+    let db = DB::open_in(env.clone(), DIR, options)?;
     put_all(&db, 0..KEYS, &VALUE)?;
     db.force_compaction()?;
     Ok(db)
@@ -82,7 +82,7 @@ fn compaction_skips_only_tables_that_no_write_touches() {
 
 #[test]
 fn versions_retained_for_a_snapshot_are_reclaimed_after_it_is_dropped() {
-    let triggers: [fn(&SimEnv, &Db) -> Result<()>; 3] = [
+    let triggers: [fn(&Env, &Db) -> Result<()>; 3] = [
         |_, db| db.force_compaction(),
         |_, db| db.compact_range::<&[u8]>(..),
         |env, _| {
@@ -134,7 +134,7 @@ fn range_deleted_values_are_reclaimed_during_writes_after_snapshot_drop() {
 fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
     const BUDGET: usize = 4 << 20;
     run_fault_free(|env| {
-        let db = Engine::open_in(env.clone(), DIR, Options { memtable_bytes: 1 << 20, ..options() })?;
+        let db = DB::open_in(env.clone(), DIR, Options { memtable_bytes: 1 << 20, ..options() })?;
         // Each memtable fits the new budget by itself.
         for number in 0..12 {
             db.keyspace(&number.to_string(), KeyspaceOptions::default())?.put("key", vec![7; 150_000])?;
@@ -149,7 +149,7 @@ fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
 }
 
 /// Opens an engine with one table, corrupts a block in its middle, and compacts around it.
-fn open_corrupted(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
+fn open_corrupted(env: &Env, is_partitioned: bool) -> Result<Db> {
     let memory_bytes = is_partitioned.then_some(4 << 20);
     let options = Options { table_bytes: 1 << 20, memory_bytes, ..options() };
     let db = open_loaded(env, options.clone())?;
@@ -165,7 +165,7 @@ fn open_corrupted(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
 
     // Reopen with an empty block cache.
     db.close()?;
-    let db = Engine::open_in(env.clone(), DIR, options)?;
+    let db = DB::open_in(env.clone(), DIR, options)?;
     let files = env.disk().list(Path::new(DIR)).unwrap();
     let table = files.iter().find(|file| file.name.to_string_lossy().ends_with(".sst")).unwrap();
     let file = env.disk().open(&Path::new(DIR).join(&table.name), OpenMode::ReadWrite).unwrap();
@@ -249,7 +249,7 @@ fn compact_in_steps_resumes_after_stops_and_restarts() {
 
             db.put("heartbeat", "")?;
             db.close()?;
-            db = Engine::open_in(env.clone(), DIR, options())?;
+            db = DB::open_in(env.clone(), DIR, options())?;
         }
 
         assert!(compact_one_step(&db)? > DATA_BYTES / 2, "the next pass covers all tables again");
@@ -279,9 +279,9 @@ fn resumed_compaction_also_covers_the_writes_since_the_stop() {
 fn a_read_that_hangs_while_a_new_table_is_opened_is_reported() {
     run_fault_free(|env| {
         let scrub_every = Some(Duration::from_secs(3600));
-        let db = Engine::open_in(env.clone(), DIR, Options { scrub_every, ..options() })?;
+        let db = DB::open_in(env.clone(), DIR, Options { scrub_every, ..options() })?;
         db.put(key(0), VALUE)?;
-        env.cast(0, Spell::ReadsHang, Duration::from_secs(10));
+        cast(0, Spell::ReadsHang, Duration::from_secs(10));
         let flushed_db = db.clone();
         let flusher = env.spawn_local("flusher", move || flushed_db.flush().unwrap());
 

@@ -4,22 +4,23 @@ use super::support::{
     Content, DIR, Db, content, fail_everywhere, finished, power_fails, read_and_close, run_once, run_with_state,
     shuffled, small, sync_fails, verified, with_planted_bug, write_fails,
 };
-use aidb::env::{Env, EnvJoin};
-use aidb::lsm::{Engine, Options};
+use aidb::env::Env;
+use aidb::lsm::{DB, Options};
 use aidb_engine::base::{ErrorKind, Result};
 use aidb_engine::lsm::{INGEST_PLANTED_BUGS, PLANTED_BUGS};
+use aidb_env::JoinHandle;
 use aidb_sim::story::{healed, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, Loss, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Loss, Outcome, Simulated, WorldConfig, run};
 use std::cell::Cell;
 use std::time::Duration;
 
 /// The number of ingested keys.
 const KEYS: u32 = 40;
 
-fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
+fn open(env: &Env) -> Result<DB> {
     let options = Options { table_bytes: 1 << 10, ..small() };
-    Engine::open_in(env.clone(), DIR, options)
+    DB::open_in(env.clone(), DIR, options)
 }
 
 fn key(number: u32) -> String {
@@ -28,7 +29,7 @@ fn key(number: u32) -> String {
 
 /// Ingests over older values in a table and the memtable, and then overwrites one key. `acknowledged` becomes 1 after
 /// the ingest and 2 after the overwrite.
-fn workload(env: &SimEnv, acknowledged: &Cell<u32>) -> Result<()> {
+fn workload(env: &Env, acknowledged: &Cell<u32>) -> Result<()> {
     let db = open(env)?;
     for number in [0, 7, 11] {
         db.put(key(number), "old")?;
@@ -50,13 +51,13 @@ fn workload(env: &SimEnv, acknowledged: &Cell<u32>) -> Result<()> {
 }
 
 /// Closes the database, checks that reopening it yields the same contents, and returns them.
-fn close_and_compare(env: &SimEnv, db: &Db) -> Result<Content> {
+fn close_and_compare(env: &Env, db: &Db) -> Result<Content> {
     let expected = read_and_close(db, content)?;
     assert_eq!(read_and_close(&open(env)?, content)?, expected);
     Ok(expected)
 }
 
-fn check(env: &SimEnv, acknowledged: u32) -> Result<()> {
+fn check(env: &Env, acknowledged: u32) -> Result<()> {
     let db = open(env)?;
     let found = content(verified(&db)?)?;
     let ingested = found.values().filter(|value| value.starts_with(b"ingested")).count() as u32;
@@ -198,7 +199,7 @@ fn ingest_on_a_slow_disk(planted: Option<&str>) -> Option<String> {
         config.steps_max = 200_000;
         let options = options.clone();
         let outcome = run_once(&with_planted_bug(planted, config), move |env| {
-            let db = Engine::open_in(env.clone(), DIR, options)?;
+            let db = DB::open_in(env.clone(), DIR, options)?;
             let threads = [0, 1, 2].map(|tag| {
                 let db = db.clone();
                 env.spawn_local("ingester", move || {
@@ -208,7 +209,7 @@ fn ingest_on_a_slow_disk(planted: Option<&str>) -> Option<String> {
                     }
                 })
             });
-            assert!(threads.into_iter().all(EnvJoin::join), "a thread panicked");
+            assert!(threads.into_iter().all(JoinHandle::join), "a thread panicked");
             let found = content(verified(&db)?)?;
             assert!(found.len() == 6 && found.values().all(|value| value.ends_with(b" 5")), "{found:?}");
             db.close()
@@ -260,7 +261,7 @@ fn ingest_on_full_disk_fails_cleanly() {
     }
 }
 
-fn ingest_repeatedly(env: &SimEnv) -> Result<()> {
+fn ingest_repeatedly(env: &Env) -> Result<()> {
     let db = retry_on_no_space(env, || open(env))?;
     let ingest_all = |value: &str| db.ingest((0..KEYS).map(|number| (key(number), value.to_owned()))).map(drop);
     for round in 0..3 {
@@ -273,7 +274,7 @@ fn ingest_repeatedly(env: &SimEnv) -> Result<()> {
     retry_on_no_space(env, || ingest_all("last"))
 }
 
-fn retry_on_no_space<T>(env: &SimEnv, operation: impl Fn() -> Result<T>) -> Result<T> {
+fn retry_on_no_space<T>(env: &Env, operation: impl Fn() -> Result<T>) -> Result<T> {
     loop {
         match operation() {
             Err(error) if *error.kind() == ErrorKind::NoSpace => env.sleep(Duration::from_secs(1)),

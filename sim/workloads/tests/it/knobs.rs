@@ -8,6 +8,8 @@ const UNDECLARED: &[&str] = &[
     // Not thresholds: workloads set these to play an older release, and to shrink the Raft log's segments.
     "cluster_version",
     "raft.segment_divisor",
+    // Not a threshold either: a test sets it to play a forked child.
+    "env.forks",
     // The store's limits belong to the commands, and the `node` profile lowers them.
     "cmd.long_scan_entries",
     "cmd.uncached_scan_bytes",
@@ -26,7 +28,7 @@ fn read_sources(dir: &Path, sources: &mut Vec<String>) {
 
 fn sources() -> Vec<String> {
     let mut sources = Vec::new();
-    for dir in ["../../src/engine", "../../src/consensus"] {
+    for dir in ["../../src/engine", "../../src/env", "../../src/consensus"] {
         read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut sources);
     }
     sources
@@ -56,7 +58,8 @@ fn every_declared_knob_is_listed_once() {
 #[test]
 fn limits_are_read_through_knobs() {
     let sources = sources();
-    let names = sources.iter().flat_map(|text| literals_after(text, ".limit(\""));
+    let products = sources.iter().filter_map(|text| text.split("#[cfg(test)]\nmod tests").next());
+    let names = products.flat_map(|text| literals_after(text, "hooks::limit(\""));
     let unexpected: Vec<&str> = names.filter(|name| !UNDECLARED.contains(name)).collect();
     assert!(unexpected.is_empty(), "declare these in their layer's knobs.rs: {unexpected:?}");
 }

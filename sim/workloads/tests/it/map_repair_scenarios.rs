@@ -1,10 +1,9 @@
 //! Repairs databases with typed maps after the MANIFEST, which holds the keyspace names, is lost.
 
 use super::support::{DIR, Db, run_fault_free, run_with_state};
-use aidb::env::{Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
+use aidb::env::{Env, OpenMode, read_file, write_file_atomic};
 use aidb::lsm::repair_in;
-use aidb::{Engine, KeyspaceOptions, MapDef, Options, RepairOptions, RepairReport, Result};
-use aidb_sim::SimEnv;
+use aidb::{DB, KeyspaceOptions, MapDef, Options, RepairOptions, RepairReport, Result};
 use aidb_sim::story::{crash_at_each, healed};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -17,20 +16,20 @@ fn options() -> Options {
     Options { wal_segment_bytes: 8 << 10, separated_value_bytes_min: Some(32), ..Options::default() }
 }
 
-fn open(env: &SimEnv) -> Result<Db> {
-    Engine::open_in(env.clone(), DIR, options())
+fn open(env: &Env) -> Result<Db> {
+    DB::open_in(env.clone(), DIR, options())
 }
 
-fn repair(env: &SimEnv, dry_run: bool) -> Result<RepairReport> {
+fn repair(env: &Env, dry_run: bool) -> Result<RepairReport> {
     repair_in(env, DIR, RepairOptions { dry_run, options: options() })
 }
 
-fn paths(env: &SimEnv, part: &str) -> Vec<PathBuf> {
+fn paths(env: &Env, part: &str) -> Vec<PathBuf> {
     let all = env.disk().list(Path::new(DIR)).unwrap().into_iter().map(|entry| Path::new(DIR).join(entry.name));
     all.filter(|path| path.to_string_lossy().contains(part)).collect()
 }
 
-fn remove(env: &SimEnv, part: &str) {
+fn remove(env: &Env, part: &str) {
     for path in paths(env, part) {
         env.disk().remove(&path).unwrap();
     }
@@ -58,7 +57,7 @@ fn populate(db: &Db, trims_wal: bool) -> Result<()> {
     db.close()
 }
 
-fn assert_restored(env: &SimEnv) -> Result<Vec<String>> {
+fn assert_restored(env: &Env) -> Result<Vec<String>> {
     let report = repair(env, false)?;
     assert!(!report.loses_entries(), "{report}");
 

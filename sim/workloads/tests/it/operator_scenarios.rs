@@ -5,13 +5,13 @@
 
 use super::support::{Content, DIR, Db, content, power_fails, run_fault_free, small};
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
-use aidb::env::{Disk, Env, read_file, write_file_atomic};
+use aidb::env::{Env, read_file, write_file_atomic};
 use aidb::lsm::repair_in;
 use aidb::{ColdStorage, ErrorKind, MapDef, Options, RepairOptions, Result};
 use aidb_engine::lsm::set_aside::SetAside;
 use aidb_sim::story::{healed, process, told};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{FaultEvent, Harness, SimEnv};
+use aidb_sim::{FaultEvent, Harness};
 use std::path::{Path, PathBuf};
 
 const COLD_DIR: &str = "/cold";
@@ -19,13 +19,13 @@ const BACKUPS: &str = "/backups";
 const LABEL: MapDef<(), String> = MapDef::new("label");
 
 /// A part of a procedure, which runs in a process of its own.
-type Stage = fn(&SimEnv) -> Result<()>;
+type Stage = fn(&Env) -> Result<()>;
 
 fn options() -> Options {
     Options { cold: Some(ColdStorage::at(COLD_DIR)), separated_value_bytes_min: Some(100), ..small() }
 }
 
-fn open(env: &SimEnv, dir: &str, cold: Option<&str>) -> Result<Db> {
+fn open(env: &Env, dir: &str, cold: Option<&str>) -> Result<Db> {
     Db::open_in(env.clone(), dir, Options { cold: cold.map(ColdStorage::at), ..options() })
 }
 
@@ -33,7 +33,7 @@ fn writes() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     (0..10).map(|step: u8| (vec![step % 6], vec![step; 10usize.pow(u32::from(step) % 4)]))
 }
 
-fn fill(env: &SimEnv) -> Result<()> {
+fn fill(env: &Env) -> Result<()> {
     let db = open(env, DIR, Some(COLD_DIR))?;
     db.map(LABEL)?.put(&(), &DIR.to_owned())?;
     for (step, (key, value)) in writes().enumerate() {
@@ -56,12 +56,12 @@ fn check_and_close(db: &Db) -> Result<()> {
     db.close()
 }
 
-fn check_contents(env: &SimEnv) -> Result<()> {
+fn check_contents(env: &Env) -> Result<()> {
     check_and_close(&open(env, DIR, Some(COLD_DIR))?)
 }
 
 /// Runs `prepare`, then `procedure` with a crash or a power loss at each of its disk operations, and then `finish`.
-fn interrupt_everywhere(prepare: impl Fn(&SimEnv) -> Result<()> + Copy + 'static, procedure: Stage, finish: Stage) {
+fn interrupt_everywhere(prepare: impl Fn(&Env) -> Result<()> + Copy + 'static, procedure: Stage, finish: Stage) {
     let begin = |harness: &mut Harness| {
         process(harness, move |env| fill(env).and_then(|()| prepare(env)).unwrap());
     };
@@ -135,7 +135,7 @@ fn the_reports_of_all_backup_calls_agree() {
     });
 }
 
-fn lose_files(env: &SimEnv, prefixes: &[&str]) -> Result<()> {
+fn lose_files(env: &Env, prefixes: &[&str]) -> Result<()> {
     for entry in env.disk().list(DIR.as_ref()).unwrap() {
         if prefixes.iter().any(|prefix| entry.name.to_string_lossy().starts_with(prefix)) {
             env.disk().remove(&Path::new(DIR).join(entry.name)).unwrap();
@@ -149,7 +149,7 @@ fn lose_files(env: &SimEnv, prefixes: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn repair(env: &SimEnv) -> Result<()> {
+fn repair(env: &Env) -> Result<()> {
     repair_in(env, DIR, RepairOptions { dry_run: false, options: options() }).map(drop)
 }
 
@@ -164,11 +164,11 @@ fn a_second_repair_restores_a_lost_manifest() {
     }
 }
 
-fn quarantine(env: &SimEnv) -> SetAside<SimEnv> {
+fn quarantine(env: &Env) -> SetAside {
     SetAside::of(env.clone(), DIR.as_ref(), &options())
 }
 
-fn replace(env: &SimEnv) -> Result<()> {
+fn replace(env: &Env) -> Result<()> {
     quarantine(env).move_engine()?;
     let db = open(env, DIR, Some(COLD_DIR))?;
     assert!(db.is_empty()? && db.keyspaces().is_empty());
@@ -179,7 +179,7 @@ fn replace(env: &SimEnv) -> Result<()> {
 
 #[test]
 fn a_partly_quarantined_database_opens_whole_or_not_at_all() {
-    let finish = |env: &SimEnv| {
+    let finish = |env: &Env| {
         if let Ok(db) = Db::open_in(env.clone(), DIR, Options { create_if_missing: false, ..options() }) {
             check_and_close(&db)?;
         }
@@ -193,13 +193,13 @@ fn a_partly_quarantined_database_opens_whole_or_not_at_all() {
 
 #[test]
 fn an_interrupted_return_from_quarantine_is_finished() {
-    let prepare = |env: &SimEnv| {
+    let prepare = |env: &Env| {
         replace(env)?;
         assert_eq!(quarantine(env).engines()?, [1]);
         let (dir, options) = quarantine(env).locate(1, &options());
         check_and_close(&Db::open_in(env.clone(), dir, options)?)
     };
-    let finish = |env: &SimEnv| {
+    let finish = |env: &Env| {
         quarantine(env).finish_return()?;
         let db = open(env, DIR, Some(COLD_DIR))?;
         let is_replacement = db.contains_key("replacement")?;
@@ -215,7 +215,7 @@ fn an_interrupted_return_from_quarantine_is_finished() {
 }
 
 /// Lists the files that have any contents, except for locks.
-fn files_below(env: &SimEnv, dir: &Path) -> Vec<PathBuf> {
+fn files_below(env: &Env, dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in env.disk().list(dir).unwrap() {
         if entry.is_dir {
@@ -227,7 +227,7 @@ fn files_below(env: &SimEnv, dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-fn copy_dir(env: &SimEnv, from: &Path, to: &Path) -> std::io::Result<()> {
+fn copy_dir(env: &Env, from: &Path, to: &Path) -> std::io::Result<()> {
     for path in files_below(env, from) {
         let target = to.join(path.strip_prefix(from).expect("the file is below the directory"));
         env.disk().create_dir_all(target.parent().expect("a file has a directory"))?;

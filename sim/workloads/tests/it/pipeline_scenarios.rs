@@ -5,25 +5,25 @@
 //! thread's last commit, and never change.
 
 use super::support::said;
-use aidb::env::EnvJoin;
-use aidb::lsm::{Engine, Snapshot};
+use aidb::lsm::{DB, Snapshot};
 use aidb::{Durability, KeyspaceOptions, Options, Result, WriteBatch};
 use aidb_engine::lsm::PIPELINE_PLANTED_BUGS;
-use aidb_sim::SimEnv;
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::test_scale::scaled;
 
 /// How many keys each writer owns. The count also serves as the writer's ID.
 const WIDTHS: [u8; 4] = [1, 2, 5, 18];
 
-fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
+fn open(env: &Env) -> Result<DB> {
     let durability = Durability::Os;
     let memtable_bytes = 8 << 10;
     let wal_segment_bytes = 16 << 10;
-    Engine::open_in(env.clone(), "/db", Options { durability, memtable_bytes, wal_segment_bytes, ..Options::default() })
+    DB::open_in(env.clone(), "/db", Options { durability, memtable_bytes, wal_segment_bytes, ..Options::default() })
 }
 
 /// Returns each writer's value in the snapshot.
-fn read(snapshot: &Snapshot<SimEnv>) -> Result<[Option<u8>; 4]> {
+fn read(snapshot: &Snapshot) -> Result<[Option<u8>; 4]> {
     let entries = snapshot.iter().collect::<Result<Vec<_>>>()?;
     Ok(WIDTHS.map(|width| {
         let values: Vec<u8> =
@@ -35,7 +35,7 @@ fn read(snapshot: &Snapshot<SimEnv>) -> Result<[Option<u8>; 4]> {
     }))
 }
 
-fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
+fn write(db: &DB, writer: usize) -> Result<()> {
     let width = WIDTHS[writer];
     let other = db.keyspace("other", KeyspaceOptions::default())?;
     let mut snapshots = Vec::new();
@@ -65,7 +65,7 @@ fn write(db: &Engine<SimEnv>, writer: usize) -> Result<()> {
 }
 
 fn run(test: aidb_sim::Test) {
-    let program = |env: &SimEnv, _: &()| {
+    let program = |env: &Env, _: &()| {
         let db = open(env)?;
         let spawn = |writer| {
             let db = db.clone();

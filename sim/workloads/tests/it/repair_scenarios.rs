@@ -1,14 +1,14 @@
 //! Repairs corrupt databases, injecting a crash, power loss or read error at each disk operation in turn.
 
 use super::support::{Content, DIR, both_keyspaces, power_fails, read_and_close, small, with_planted_bug};
-use aidb::env::{Disk, Env, read_file, write_file_atomic};
-use aidb::lsm::{Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb::env::{Env, read_file, write_file_atomic};
+use aidb::lsm::{DB, KeyspaceOptions, Options, WriteBatch};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb_engine::lsm::{PLANTED_BUGS, REPAIR_PLANTED_BUGS};
 use aidb_sim::story::{files, flip, healed, process, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, WorldConfig, run};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,16 +20,16 @@ fn options() -> Options {
     Options { l0_compaction_files: 4, separated_value_bytes_min: Some(500), ..small() }
 }
 
-fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
-    Engine::open_in(env.clone(), DIR, options())
+fn open(env: &Env) -> Result<DB> {
+    DB::open_in(env.clone(), DIR, options())
 }
 
-fn run_repair(env: &SimEnv) -> Result<RepairReport> {
+fn run_repair(env: &Env) -> Result<RepairReport> {
     repair_in(env, DIR, RepairOptions { dry_run: false, options: options() })
 }
 
 /// Writes tables to two levels in both keyspaces over several flushes, and leaves unflushed data in the WAL.
-fn populate(env: &SimEnv) -> Result<[Content; 2]> {
+fn populate(env: &Env) -> Result<[Content; 2]> {
     let db = open(env)?;
     let other = db.keyspace("other", KeyspaceOptions::default())?;
     for round in 0..4 {
@@ -232,7 +232,7 @@ fn detects_planted_repair_bugs() {
 }
 
 /// Moves a table to a lower level, corrupts a later edit of the MANIFEST, and returns whether a repair keeps the table.
-fn keeps_moved_table(env: &SimEnv) -> Result<bool> {
+fn keeps_moved_table(env: &Env) -> Result<bool> {
     let disk = env.disk();
     let current_path = Path::new(DIR).join("CURRENT");
     let read_manifest = || {
@@ -242,7 +242,7 @@ fn keeps_moved_table(env: &SimEnv) -> Result<bool> {
         (read_file(disk, &path).expect("the disk works"), path)
     };
 
-    let db = Engine::open_in(env.clone(), DIR, Options { l0_compaction_files: 1, ..options() })?;
+    let db = DB::open_in(env.clone(), DIR, Options { l0_compaction_files: 1, ..options() })?;
     db.put("moved", "value")?;
     db.flush()?;
     while db.statistics().levels[0].files > 0 {

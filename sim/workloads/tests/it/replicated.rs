@@ -14,14 +14,14 @@ mod typed;
 use super::support::said;
 use aidb::replicated::{Cluster, Replicated, View};
 use aidb::{Options, Result};
-use aidb_sim::{SimEnv, SimNode};
+use aidb_sim::SimNode;
 use std::ops::Range;
 
 const NODES: u8 = 3;
 /// Enough attempts to last half a minute with the shortest timeout.
 const VIEW_ATTEMPTS: usize = 40;
 
-type Map = Replicated<SimEnv>;
+type Map = Replicated;
 
 fn text(reply: Vec<u8>) -> String {
     String::from_utf8(reply).unwrap()

@@ -8,12 +8,12 @@ use super::support::{
     Content, DIR, Db, collected, content, finished, read_and_close, run_fault_free, run_with_state, small, sync_fails,
     write_fails,
 };
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use aidb::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
+use aidb::env::{Env, OpenMode};
+use aidb::lsm::{DB, Durability, KeyspaceOptions, WriteBatch, WriteOptions};
 use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, run};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,8 @@ impl Oracle {
     }
 }
 
-fn open(env: &SimEnv) -> Result<Db> {
-    Engine::open_in(env.clone(), DIR, small())
+fn open(env: &Env) -> Result<Db> {
+    DB::open_in(env.clone(), DIR, small())
 }
 
 /// Writes a key without syncing the WAL.
@@ -78,7 +78,7 @@ fn write_corrupt_wal(harness: &mut Harness, value: &'static [u8], offset: u64) -
     process(harness, move |env| {
         // A switch to compact frames would start a second segment, and change what is at `offset`.
         let options = aidb::Options { keeps_wal_layout: true, ..small() };
-        let db = Engine::open_in(env.clone(), DIR, options)?;
+        let db = DB::open_in(env.clone(), DIR, options)?;
         for number in 0..10 {
             db.put(format!("key {number}"), value)?;
         }
@@ -90,7 +90,7 @@ fn write_corrupt_wal(harness: &mut Harness, value: &'static [u8], offset: u64) -
 }
 
 /// Exercises WAL appends and rotation, flushes, compactions and MANIFEST edits.
-fn run_workload(env: &SimEnv, oracle: &Oracle) -> Result<()> {
+fn run_workload(env: &Env, oracle: &Oracle) -> Result<()> {
     let db = open(env)?;
     for round in 0..3 {
         for number in 0..6 {
@@ -173,7 +173,7 @@ fn full_disk_still_serves_reads() {
 #[test]
 fn writes_resume_after_space_is_freed() {
     const FILLER: &str = "/filler";
-    let fill = |env: &SimEnv| {
+    let fill = |env: &Env| {
         let file = env.disk().open(Path::new(FILLER), OpenMode::CreateNew).expect("no I/O errors are injected");
         let free = env.disk().free_space(Path::new("/")).expect("no I/O errors are injected");
         file.write_at(&vec![1; free as usize], 0).expect("the filler should fit");
@@ -514,7 +514,7 @@ enum Stage {
 
 const DROPPED_KEYS: u32 = 12;
 
-fn drop_and_recreate_keyspace(env: &SimEnv, stage: &RefCell<Stage>) -> Result<()> {
+fn drop_and_recreate_keyspace(env: &Env, stage: &RefCell<Stage>) -> Result<()> {
     let db = open(env)?;
     let keyspace = db.keyspace("gone", KeyspaceOptions::default())?;
     db.put("kept", "by the default keyspace")?;

@@ -3,11 +3,11 @@
 
 use super::support::{Db, run_fault_free, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
-use aidb::env::{Disk, Env};
-use aidb::lsm::{CompactionStyle, Compression, Durability, Engine, KeyspaceOptions, Options, Statistics};
+use aidb::env::Env;
+use aidb::lsm::{CompactionStyle, Compression, DB, Durability, KeyspaceOptions, Options, Statistics};
 use aidb_engine::base::{ErrorKind, Result};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{Fault, FaultEvent, SimEnv, story};
+use aidb_sim::{Fault, FaultEvent, story};
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -30,9 +30,9 @@ fn key(number: u32) -> String {
 }
 
 /// Runs `workload` against an engine on a healthy disk, then verifies and closes the engine.
-fn with_engine(options: Options, workload: impl Fn(&SimEnv, Db) -> Result<()> + 'static) {
+fn with_engine(options: Options, workload: impl Fn(&Env, Db) -> Result<()> + 'static) {
     run_fault_free(move |env| {
-        let db = Engine::open_in(env.clone(), "/db", options)?;
+        let db = DB::open_in(env.clone(), "/db", options)?;
         workload(env, db.clone())?;
         verified(&db)?.close()
     });
@@ -149,7 +149,7 @@ fn short_range_deletes_free_blob_files() {
 const CAPACITY: u64 = 2 << 20;
 
 /// Writes values of the given size until the disk is full, and returns how many fit.
-fn fill(db: &Engine<SimEnv>, bytes: usize) -> u64 {
+fn fill(db: &DB, bytes: usize) -> u64 {
     let mut state = 1u64;
     let mut value = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -165,9 +165,9 @@ fn fill(db: &Engine<SimEnv>, bytes: usize) -> u64 {
     (0..).take_while(put).count() as u64
 }
 
-fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
+fn open(env: &Env) -> Result<DB> {
     let options = Options { durability: Durability::Os, wal_segment_bytes: 64 << 10, ..options() };
-    Engine::open_in(env.clone(), "/db", options)
+    DB::open_in(env.clone(), "/db", options)
 }
 
 #[test]
@@ -319,8 +319,8 @@ fn tiered_compactions_write_half_as_much() {
 /// Counts the switch points (calls where a thread can be preempted) in a run where an engine and a log sit idle for
 /// `days` and then get one more write each.
 fn idle_steps(days: u32) -> u64 {
-    let workload = move |env: &SimEnv| {
-        let db = Engine::open_in(env.clone(), "/db", options())?;
+    let workload = move |env: &Env| {
+        let db = DB::open_in(env.clone(), "/db", options())?;
         let (log, _) = Aof::open(env.clone(), "/log", AofConfig::default())?;
         db.put_with_ttl("session", "ada", HOUR)?;
         log.append_sync(b"first")?;
@@ -368,7 +368,7 @@ fn a_bulk_load_is_merged_sooner_than_a_small_addition() {
 fn idle_compaction_runs_sooner_for_deletes_than_updates() {
     run_fault_free(|env| {
         let db =
-            Engine::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
+            DB::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
         let put_all = || -> aidb::Result<()> {
             for number in 0..KEYS {
                 db.put(key(number), "value")?;

@@ -2,16 +2,13 @@
 //! or not at all, and leave nothing behind.
 
 use super::support::{fail_everywhere, power_fails, run_with_state, small, with_planted_bug, write_fails};
-use aidb::env::{Env, StdEnv};
-use aidb::lsm::{Engine, Options, Value, WriteBatch};
+use aidb::env::Env;
+use aidb::lsm::{DB, Options};
 use aidb_engine::base::Result;
-use aidb_redis::command::store::{Position, Walk};
-use aidb_redis::command::{
-    Context, Databases, EngineStore, HAS_HANDLER_BUGS, MemoryStore, Plan, STEP_PLANTED_BUGS, Store, find_command,
-};
+use aidb_redis::command::{Context, Databases, EngineStore, MemoryStore, Plan, STEP_PLANTED_BUGS, find_command};
 use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, world};
-use aidb_sim::{FaultEvent, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{FaultEvent, Outcome, WorldConfig, run};
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -38,58 +35,17 @@ fn bulk_removal() -> Case {
     ("RPUSH k", "# x ".repeat(30).leak().trim_end(), "LREM k 0 x", "LRANGE k 0 -1")
 }
 
-/// An engine on which a few dozen elements fill a step.
-struct SmallSteps(EngineStore<SimEnv>);
-
-impl Store for SmallSteps {
-    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.0.get(key)
-    }
-
-    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        self.0.walk(from, to, backward)
-    }
-
-    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        self.0.write(writes)
-    }
-
-    fn sync_to(&self, position: Position) -> Result<()> {
-        self.0.sync_to(position)
-    }
-
-    fn sync(&self) -> Result<()> {
-        self.0.sync()
-    }
-
-    fn freeze(&self) -> Result<Arc<dyn Store>> {
-        self.0.freeze()
-    }
-
-    fn persistent(&self) -> bool {
-        true
-    }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        match name {
-            "cmd.step_bytes" | "cmd.sort_run_bytes" | "cmd.batched_result_bytes" => 3000,
-            "cmd.step_operations" => 20,
-            _ => usual,
-        }
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.0.planted(name)
-    }
-}
-
-fn open(env: &SimEnv) -> Result<Databases<SimEnv>> {
+/// Opens an engine on which a few dozen elements fill a step.
+fn open(env: &Env) -> Result<Databases> {
+    let small_steps = ["cmd.step_bytes", "cmd.sort_run_bytes", "cmd.batched_result_bytes"].map(|name| (name, 3000));
+    let limits = small_steps.into_iter().chain([("cmd.step_operations", 20)]);
+    aidb_sim::host::world().machines.borrow_mut().get(0).limits.extend(limits);
     let options = Options { memtable_bytes: 64 << 10, wal_segment_bytes: 64 << 10, block_bytes: 4096, ..small() };
-    Databases::open(Arc::new(SmallSteps(EngineStore::new(Engine::open_in(env.clone(), "/db", options)?))), 1)
+    Databases::open(Arc::new(EngineStore::new(DB::open_in(env.clone(), "/db", options)?)), 1)
 }
 
 /// Runs a request, and returns its reply unless it fails.
-fn ask<E: Env>(databases: &Databases<E>, request: &str) -> Option<Vec<u8>> {
+fn ask(databases: &Databases, request: &str) -> Option<Vec<u8>> {
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (run, spec) = find_command(&args).expect("a known command");
     let mut plan = Plan::new();
@@ -103,7 +59,7 @@ fn ask<E: Env>(databases: &Databases<E>, request: &str) -> Option<Vec<u8>> {
 /// Returns a scenario that runs a case under faults, restarts, and compares the data with a store that takes no steps.
 fn scenario(&(front, item, command, read): &Case) -> impl Fn(&WorldConfig) -> Outcome + use<> {
     let fill = (0..140).fold(front.to_owned(), |line, number| line + " " + &item.replace('#', &number.to_string()));
-    let model = Databases::<StdEnv>::open(Arc::new(MemoryStore::<StdEnv>::new()), 1).unwrap();
+    let model = Databases::open(Arc::new(MemoryStore::new()), 1).unwrap();
     let states = ["DBSIZE", &fill, command].map(|request| ask(&model, request).and(ask(&model, read)).unwrap());
     assert_ne!(states[1], states[2], "{command} has no effect");
 
@@ -158,9 +114,6 @@ fn stepwise_commands_survive_a_fault_at_every_step() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn planted_bugs_of_stepwise_commands_are_found() {
-    if !HAS_HANDLER_BUGS {
-        return;
-    }
     for (bug, _) in STEP_PLANTED_BUGS {
         assert!(
             CASES.iter().any(|case| fail_everywhere(Some(bug), scenario(case), faults).is_some()),

@@ -1,17 +1,18 @@
 //! Helpers shared by the scenario tests.
 
-use aidb::lsm::{Engine, KeyspaceOptions, Options};
+use aidb::lsm::{DB, KeyspaceOptions, Options};
 use aidb::{Entry, Result};
+use aidb_env::Env;
 use aidb_sim::story::{process, told, world};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, Schedule, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, Schedule, WorldConfig, run};
 use aidb_workloads::campaign::{self, Campaign, fingerprint};
 use aidb_workloads::profile::Profile;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-pub(super) type Db = Engine<SimEnv>;
+pub(super) type Db = DB;
 pub(super) type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(super) const DIR: &str = "/db";
@@ -61,25 +62,25 @@ pub(super) fn read_and_close<T>(db: &Db, read: fn(&Db) -> Result<T>) -> Result<T
 }
 
 /// Runs a process and returns its result. Panics if a fault kills it.
-pub(super) fn finished<T: 'static>(harness: &mut Harness, workload: impl FnOnce(&SimEnv) -> T + 'static) -> T {
+pub(super) fn finished<T: 'static>(harness: &mut Harness, workload: impl FnOnce(&Env) -> T + 'static) -> T {
     let (exit, result) = process(harness, workload);
     result.unwrap_or_else(|| panic!("the process exited early: {exit:?}"))
 }
 
 /// Runs a process that must succeed, in a world without faults.
-pub(super) fn run_fault_free(workload: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+pub(super) fn run_fault_free(workload: impl FnOnce(&Env) -> Result<()> + 'static) -> Outcome {
     told(Vec::new(), |harness| finished(harness, workload).expect("the workload should succeed"))
 }
 
 /// Runs one process under `config`, and reports any failure as a violation.
-pub(super) fn run_once(config: &WorldConfig, workload: impl FnOnce(&SimEnv) -> Result<()> + 'static) -> Outcome {
+pub(super) fn run_once(config: &WorldConfig, workload: impl FnOnce(&Env) -> Result<()> + 'static) -> Outcome {
     run(config, |harness| finished(harness, workload).expect("the workload should succeed"))
 }
 
 /// Runs a process that may fail or be killed, and returns the state that it recorded, such as acknowledged writes.
 pub(super) fn run_with_state<N: Default + 'static, T: 'static>(
     harness: &mut Harness,
-    workload: impl FnOnce(&SimEnv, &N) -> T + 'static,
+    workload: impl FnOnce(&Env, &N) -> T + 'static,
 ) -> Rc<N> {
     let state = Rc::new(N::default());
     let shared = Rc::clone(&state);

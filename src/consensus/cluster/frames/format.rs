@@ -65,7 +65,7 @@
 use crate::raft::GroupId;
 use aidb_engine::base::checksum::crc32c;
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::BTreeMap;
 
 /// Size of a frame header.

@@ -10,11 +10,11 @@ use super::{ClusterMetadata, NODES_MIN};
 use crate::cluster::Node;
 use crate::raft::{Members, ReplicaId, TargetMembership};
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::NodeId;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Reconciles this node's groups with `metadata`. Call it a few times a second even if nothing changed, because a
     /// full disk defers changes and a snapshot may arrive for a replica that was already released.
     pub fn follow_metadata(&self, metadata: &ClusterMetadata) {
@@ -30,7 +30,7 @@ impl<E: Env> Node<E> {
 
             let local = self.replica(group);
             let kept = placement.kept_by(local.node());
-            planted!(self.engine().env(), "cluster_copy_dropped_early" => let kept =
+            planted!("cluster_copy_dropped_early" => let kept =
                 if placement.is_on(local.node()) { kept } else { None });
             match kept {
                 Some(kept) => self.renew(group, kept),
@@ -47,7 +47,7 @@ impl<E: Env> Node<E> {
     }
 
     fn meta_target(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) -> TargetMembership {
-        planted!(self.engine().env(), "cluster_spares_vote" => return metadata.target(metadata.meta_group()));
+        planted!("cluster_spares_vote" => return metadata.target(metadata.meta_group()));
         meta_target(metadata, &self.members(metadata.meta_group()), |node| silent.contains_key(&node))
     }
 }

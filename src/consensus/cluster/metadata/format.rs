@@ -21,7 +21,7 @@
 use super::{ClusterMetadata, Member, NodeState, Placement, SharedUsers};
 use crate::raft::ReplicaId;
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 const HEAD: &[u8] = b"\x00roster";

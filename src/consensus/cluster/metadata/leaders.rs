@@ -10,7 +10,7 @@
 use super::Placement;
 use crate::raft::GroupId;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Returns a group and its next preferred leader, or `None` if leaders are as balanced as replica placement allows.

@@ -30,7 +30,7 @@ pub use plan::{Change, NodeReport, Seen, plan};
 
 use crate::raft::{GroupId, ReplicaId, TargetMembership};
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes in a cluster, excluding removed ones.
@@ -99,7 +99,7 @@ pub struct Member {
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseEvent {
     /// The lease was renewed, so this node may rely on its metadata until the given time.
-    Renewed(aidb_engine::env::Mono),
+    Renewed(aidb_env::Mono),
     /// A change was acknowledged. Holds the cluster ID and the revision.
     Acknowledged(u64, u64),
 }

@@ -27,8 +27,7 @@ use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
 use crate::cluster::knobs;
 use crate::raft::GroupId;
 use aidb_engine::base::sort::SharedSort;
-use aidb_engine::env::NodeId;
-use aidb_engine::env::knob::CurrentEnv;
+use aidb_env::NodeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +84,7 @@ pub enum Change {
 /// Returns the next change, or `None` if nothing needs to change or can change yet.
 pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
     let planner = Planner::new(metadata, seen);
-    let can_start_change = !knobs::CONCURRENT_CHANGES_MAX.is_reached(&CurrentEnv, seen.unsettled.len());
+    let can_start_change = !knobs::CONCURRENT_CHANGES_MAX.is_reached(seen.unsettled.len());
     let try_rule = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
         let mut settled = planner.groups().filter(|(group, _)| can_start_change && planner.is_settled(*group));
         settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))

@@ -57,12 +57,12 @@ mod tests {
     use super::super::tests::members;
     use super::super::{COPIES, NodeState};
     use super::*;
-    use aidb_engine::env::{NodeId, StdEnv};
     use aidb_engine::store::MemoryStore;
+    use aidb_env::NodeId;
 
     #[test]
     fn only_changes_are_written() {
-        let store = MemoryStore::<StdEnv>::new();
+        let store = MemoryStore::new();
         assert_eq!(read(&store).unwrap(), None);
         let first = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         write(&store, None, &first, WriteBatch::new()).unwrap();

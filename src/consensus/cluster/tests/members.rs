@@ -5,7 +5,7 @@ use crate::raft::ReplicaId;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-type Nodes = BTreeMap<NodeId, Arc<Node<StdEnv>>>;
+type Nodes = BTreeMap<NodeId, Arc<Node>>;
 
 /// An in-process network that delivers messages to all running nodes.
 #[derive(Clone, Default)]
@@ -26,7 +26,8 @@ fn start(net: &DynamicNet, dir: &TempDir, number: u64, initial: u64, later: usiz
     let member = NodeConfig { nodes: initial, ..member(number) };
     let options = Options::default();
     let net = Arc::new(net.clone());
-    let node = Node::open(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone(), need_of_key).unwrap();
+    let node =
+        Node::open(Env::current(), dir.path(), options, (GROUPS, later), member, net.clone(), need_of_key).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
     let databases: Vec<_> = (0..node.groups()).map(open).collect();
     let node = Arc::new(node);
@@ -54,7 +55,7 @@ fn change(nodes: &[TestNode], target: &[u64]) {
         }
     }
     while !(0..GROUPS).all(|group| nodes.iter().any(|(node, _)| node.settled(group))) {
-        StdEnv.sleep(Duration::from_millis(5));
+        Env::current().sleep(Duration::from_millis(5));
     }
 }
 
@@ -115,7 +116,7 @@ fn deferred_group_starts_on_request() {
     }
 
     while !nodes.iter().any(|(node, _)| node.lead(GROUPS).is_some()) {
-        StdEnv.sleep(Duration::from_millis(5));
+        Env::current().sleep(Duration::from_millis(5));
     }
     for node in &nodes {
         stop(&net, node);
@@ -126,7 +127,14 @@ fn deferred_group_starts_on_request() {
     for node in &nodes {
         stop(&net, node);
     }
-    let before =
-        Node::open(StdEnv, dirs[1].path(), Options::default(), (GROUPS, 0), member(1), Arc::new(net), need_of_key);
+    let before = Node::open(
+        Env::current(),
+        dirs[1].path(),
+        Options::default(),
+        (GROUPS, 0),
+        member(1),
+        Arc::new(net),
+        need_of_key,
+    );
     assert!(before.unwrap_err().to_string().contains("group 3, but there are only 2"));
 }

@@ -16,10 +16,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::runtime::Platform;
 use aidb_engine::base::sort::SharedSort;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Mutex, NodeId};
+use aidb_env::{Env, Mutex, NodeId};
 
 /// Number of clock reports kept per node.
 const REPORTS_KEPT: usize = 10;
@@ -40,13 +39,13 @@ pub struct Reading {
     mono_ms: u64,
 }
 
-fn mono_ms<P: Platform>() -> u64 {
-    P::current().now().0 / 1_000_000
+fn mono_ms() -> u64 {
+    Env::current().now().0 / 1_000_000
 }
 
 impl Reading {
-    pub fn now<P: Platform>() -> Reading {
-        Reading { wall_ms: P::current().wall().millis(), mono_ms: mono_ms::<P>() }
+    pub fn now() -> Reading {
+        Reading { wall_ms: Env::current().wall().millis(), mono_ms: mono_ms() }
     }
 
     /// Returns the offset from the monotonic clock to `time_ms`.
@@ -69,17 +68,17 @@ struct Reports {
 }
 
 /// Cluster time: the local monotonic clock plus an offset that tracks the median of all wall clocks.
-pub struct Clocks<P: Platform> {
-    reports: Mutex<P, Reports>,
+pub struct Clocks {
+    reports: Mutex<Reports>,
     /// Offset from the monotonic clock to cluster time, in milliseconds.
     offset: AtomicI64,
     /// See [`dispute_ms`](Self::dispute_ms).
     dispute: AtomicU64,
 }
 
-impl<P: Platform> Clocks<P> {
+impl Clocks {
     /// Initializes cluster time from the local wall clock.
-    pub(super) fn new(local: Reading) -> Clocks<P> {
+    pub(super) fn new(local: Reading) -> Clocks {
         Clocks { reports: Default::default(), offset: AtomicI64::new(local.wall_offset()), dispute: AtomicU64::new(0) }
     }
 
@@ -89,12 +88,12 @@ impl<P: Platform> Clocks<P> {
 
     /// Returns cluster time, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
-        mono_ms::<P>().saturating_add_signed(self.offset())
+        mono_ms().saturating_add_signed(self.offset())
     }
 
     /// Like [`now_ms`](Self::now_ms), in microseconds.
     pub fn now_us(&self) -> u64 {
-        (P::current().now().0 / 1000).saturating_add_signed(self.offset().saturating_mul(1000))
+        (Env::current().now().0 / 1000).saturating_add_signed(self.offset().saturating_mul(1000))
     }
 
     /// Like [`now_ms`](Self::now_ms), but returns 0 until the nodes have agreed on the time.
@@ -201,7 +200,7 @@ impl Reports {
 mod tests {
     use super::*;
 
-    type Clocks = super::Clocks<aidb_engine::env::StdEnv>;
+    type Clocks = super::Clocks;
 
     /// The correct time when the monotonic clock reads 0.
     const TRUE_TIME: u64 = 100_000_000;

@@ -16,27 +16,26 @@ use super::transport::broken;
 use crate::cluster::frames::format::{
     BODY_BYTES_MAX, FRAME_HEAD_BYTES, FrameKind, FramePart, decode_part_head, is_intact, part_head,
 };
-use crate::runtime::Platform;
-use aidb_engine::env::Mutex;
+use aidb_env::Mutex;
 
 /// A heartbeat cannot overtake data in the socket's send buffer, which would otherwise grow to several megabytes.
 pub(super) const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Writes messages to a peer, interleaved with the urgent ones in its outbox.
-pub(super) struct Fragmenter<'a, P: Platform> {
-    pub(super) outbox: &'a Mutex<P, Outbox>,
+pub(super) struct Fragmenter<'a> {
+    pub(super) outbox: &'a Mutex<Outbox>,
     pub(super) sent: &'a Meter,
     pub(super) fragment_bytes: usize,
 }
 
-impl<P: Platform> Fragmenter<'_, P> {
+impl Fragmenter<'_> {
     pub(super) async fn write(
         &self,
         writer: &mut (impl AsyncWriteExt + Unpin),
         kind: FrameKind,
         body: &[u8],
     ) -> io::Result<()> {
-        if !knobs::FRAGMENT_BYTES.record(&P::current(), body.len() > self.fragment_bytes) {
+        if !knobs::FRAGMENT_BYTES.record(body.len() > self.fragment_bytes) {
             return write_frame(writer, kind, body).await;
         }
 
@@ -70,13 +69,13 @@ pub(super) struct Reassembler {
 
 impl Reassembler {
     /// Reads frames until a message is complete, and leaves it in `body`, which must be empty.
-    pub(super) async fn read<P: Platform>(
+    pub(super) async fn read(
         &mut self,
         reader: &mut BufReader<impl AsyncRead + Unpin>,
         body: &mut Vec<u8>,
     ) -> io::Result<FrameKind> {
         loop {
-            read::<P>(reader, body, FRAME_HEAD_BYTES).await?;
+            read(reader, body, FRAME_HEAD_BYTES).await?;
             let head = body[..].try_into().expect("the slice has the right length");
             body.clear();
             let (kind, part, len) =
@@ -87,7 +86,7 @@ impl Reassembler {
             if start + len > BODY_BYTES_MAX {
                 return Err(broken("a fragmented message exceeds the size limit"));
             }
-            read::<P>(reader, buffer, len).await?;
+            read(reader, buffer, len).await?;
             if !is_intact(&head, &buffer[start..]) {
                 return Err(broken("a message was corrupted in transit"));
             }
@@ -105,16 +104,15 @@ impl Reassembler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     /// Queues a heartbeat once a large message has filled the socket. Returns how many bytes of that message arrive
     /// before the heartbeat.
     async fn bytes_before_heartbeat() -> usize {
         let large: Vec<u8> = b"0123456".repeat(100_000);
-        let outbox = Mutex::<StdEnv, Outbox>::default();
+        let outbox = Mutex::<Outbox>::default();
         let sent = Meter::default();
-        let fragment_bytes = knobs::FRAGMENT_BYTES.get(&StdEnv);
-        let fragmenter = Fragmenter::<StdEnv> { outbox: &outbox, sent: &sent, fragment_bytes };
+        let fragment_bytes = knobs::FRAGMENT_BYTES.get();
+        let fragmenter = Fragmenter { outbox: &outbox, sent: &sent, fragment_bytes };
         let (mut writer, reader) = tokio::io::duplex(16 << 10);
 
         let send = async {
@@ -128,7 +126,7 @@ mod tests {
             let mut ahead = None;
             for _ in 0..2 {
                 let mut body = Vec::new();
-                let is_large = reassembler.read::<StdEnv>(&mut reader, &mut body).await.unwrap() == FrameKind::Ask;
+                let is_large = reassembler.read(&mut reader, &mut body).await.unwrap() == FrameKind::Ask;
                 assert!(body == if is_large { &large[..] } else { b"heartbeat" });
                 ahead.get_or_insert(if is_large { body.len() } else { reassembler.partial.len() });
             }
@@ -139,6 +137,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_overtakes_a_large_message() {
-        assert_eq!(bytes_before_heartbeat().await, knobs::FRAGMENT_BYTES.get(&StdEnv));
+        assert_eq!(bytes_before_heartbeat().await, knobs::FRAGMENT_BYTES.get());
     }
 }

@@ -1,7 +1,6 @@
 //! Frame I/O for node connections, the `Outbox` send queue, and the [`Meter`] traffic counter.
 
 use crate::membership::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +14,9 @@ use crate::cluster::frames::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
 use crate::cluster::frames::gossip::format::{Credentials, decode_replaced};
-use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 use aidb_engine::base::coding::put_u64;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 
 /// Space for ASK and TOLD frames in an outbox that is otherwise full. A leader keeps resending a large entry to a
 /// follower whose disk is full, and that follower still needs answers to learn that it is lagging.
@@ -47,11 +45,11 @@ pub(super) struct Outbox {
 
 impl Outbox {
     /// Queues a message. Returns false, dropping the message, if the outbox is full.
-    pub(super) fn push<P: Platform>(&mut self, kind: FrameKind, message: Bytes) -> bool {
+    pub(super) fn push(&mut self, kind: FrameKind, message: Bytes) -> bool {
         let is_request = kind != FrameKind::Raft;
-        let is_full = knobs::OUTBOX_BYTES_MAX.is_reached(&P::current(), self.bytes);
+        let is_full = knobs::OUTBOX_BYTES_MAX.is_reached(self.bytes);
         let has_room = !is_full || is_request && self.request_bytes + message.len() <= REQUEST_RESERVE_BYTES;
-        planted!(P::current(), "link_outbox_unbounded" => let has_room = true);
+        planted!("link_outbox_unbounded" => let has_room = true);
         if has_room {
             self.bytes += message.len();
             self.request_bytes += if is_request { message.len() } else { 0 };
@@ -67,20 +65,20 @@ impl Outbox {
     }
 
     pub(super) fn push_urgent(&mut self, message: Bytes) {
-        if knobs::URGENT_MAX.is_reached(&CurrentEnv, self.urgent.len()) {
+        if knobs::URGENT_MAX.is_reached(self.urgent.len()) {
             self.urgent.pop_front();
         }
         self.urgent.push_back(message);
     }
 
     /// Dequeues a batch of pub/sub messages, unless Raft messages are waiting.
-    pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
+    pub(super) fn take_published(&mut self) -> Vec<Bytes> {
         let mut taken = Vec::new();
         let mut bytes = 0;
         let is_raft_idle = self.messages.is_empty();
-        planted!(P::current(), "cluster_news_first" => let is_raft_idle = true);
+        planted!("cluster_news_first" => let is_raft_idle = true);
         while is_raft_idle
-            && !knobs::PUBLISHED_BATCH_BYTES.is_reached(&P::current(), bytes)
+            && !knobs::PUBLISHED_BATCH_BYTES.is_reached(bytes)
             && let Some(published) = self.published.pop_front()
         {
             bytes += published.len();
@@ -121,30 +119,30 @@ pub async fn write_frame(writer: &mut (impl AsyncWriteExt + Unpin), kind: FrameK
 }
 
 /// Reads a frame into `body`, which must be empty.
-pub(super) async fn read_frame<P: Platform>(
+pub(super) async fn read_frame(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     body: &mut Vec<u8>,
     bytes_max: usize,
 ) -> io::Result<FrameKind> {
-    read::<P>(reader, body, FRAME_HEAD_BYTES).await?;
+    read(reader, body, FRAME_HEAD_BYTES).await?;
     let head = body[..].try_into().expect("the slice has the right length");
     body.clear();
     let known = decode_frame_head(&head).filter(|(_, len)| *len <= bytes_max);
     let (kind, len) = known.ok_or_else(|| broken("the peer does not speak the cluster bus protocol"))?;
-    read::<P>(reader, body, len).await?;
+    read(reader, body, len).await?;
     if is_intact(&head, body) { Ok(kind) } else { Err(broken("a message was corrupted in transit")) }
 }
 
 /// Appends the next `len` bytes to `body`. There is no overall deadline as long as bytes keep arriving.
-pub(super) async fn read<P: Platform>(
+pub(super) async fn read(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     body: &mut Vec<u8>,
     len: usize,
 ) -> io::Result<()> {
     let end = body.len() + len;
     while body.len() < end {
-        planted!(P::current(), "link_silence_unnoticed" => reader.fill_buf().await?);
-        if reader.buffer().is_empty() && timeout::<P, _>(IDLE_TIMEOUT, reader.fill_buf()).await??.is_empty() {
+        planted!("link_silence_unnoticed" => reader.fill_buf().await?);
+        if reader.buffer().is_empty() && timeout(IDLE_TIMEOUT, reader.fill_buf()).await??.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let count = reader.buffer().len().min(end - body.len());
@@ -177,23 +175,23 @@ impl Handshake {
 }
 
 /// Reads the first frame of a connection.
-pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Handshake> {
+pub async fn read_hello(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Handshake> {
     let mut body = Vec::new();
-    let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(reader, &mut body, HELLO_BYTES_MAX)).await??;
+    let kind = timeout(HELLO_TIME, read_frame(reader, &mut body, HELLO_BYTES_MAX)).await??;
     let hello = match Hello::decode(&body) {
         Some(hello) if kind == FrameKind::Hello => hello,
         _ => return Err(broken("the peer is not a cluster node")),
     };
 
     let greeting = Greeting::decode(&body);
-    let greeting = Greeting { speaks: greeting.speaks.min(own_version::<P>()), ..greeting };
+    let greeting = Greeting { speaks: greeting.speaks.min(own_version()), ..greeting };
     Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body), replaces: decode_replaced(&body) })
 }
 
 /// Returns the protocol version that this node speaks. A simulated node may emulate an earlier release.
-pub(crate) fn own_version<P: Platform>() -> u32 {
+pub(crate) fn own_version() -> u32 {
     let latest = Greeting::PROTOCOL_VERSION.into();
-    P::current().limit("cluster_version", latest).min(latest) as u32
+    hooks::limit("cluster_version", latest).min(latest) as u32
 }
 
 #[cfg(all(test, debug_assertions))]
@@ -203,12 +201,12 @@ mod tests {
     #[test]
     fn outbox_is_bounded_when_peer_stops_reading() {
         for (bug, kept) in [("", 16), ("link_outbox_unbounded", 100)] {
-            aidb_engine::env::plant(bug);
+            aidb_env::testing::plant(bug);
             let mut outbox = Outbox::default();
             let message = Bytes::from(vec![0; 1 << 20]);
             let mut taken = 0;
             for _ in 0..100 {
-                taken += usize::from(outbox.push::<aidb_engine::env::StdEnv>(FrameKind::Raft, message.clone()));
+                taken += usize::from(outbox.push(FrameKind::Raft, message.clone()));
             }
             assert_eq!((taken, outbox.messages.len()), (kept, kept));
         }
@@ -218,8 +216,8 @@ mod tests {
     fn large_entry_leaves_room_for_answers() {
         let mut outbox = Outbox::default();
         let answer = Bytes::from(vec![0; REQUEST_RESERVE_BYTES / 2]);
-        let push = |outbox: &mut Outbox, kind| outbox.push::<aidb_engine::env::StdEnv>(kind, answer.clone());
-        assert!(outbox.push::<aidb_engine::env::StdEnv>(FrameKind::Raft, vec![0; 16 << 20].into()));
+        let push = |outbox: &mut Outbox, kind| outbox.push(kind, answer.clone());
+        assert!(outbox.push(FrameKind::Raft, vec![0; 16 << 20].into()));
 
         let kinds = [FrameKind::Raft, FrameKind::Told, FrameKind::Ask, FrameKind::Told];
         assert_eq!(kinds.map(|kind| push(&mut outbox, kind)), [false, true, true, false]);
@@ -230,17 +228,13 @@ mod tests {
     #[test]
     fn raft_messages_take_priority_over_pubsub() {
         for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
-            aidb_engine::env::plant(bug);
+            aidb_env::testing::plant(bug);
             let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
             let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
             let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10, ..Outbox::default() };
-            assert_eq!(outbox.take_published::<aidb_engine::env::StdEnv>().len(), ahead);
+            assert_eq!(outbox.take_published().len(), ahead);
             outbox.messages.clear();
-            assert_eq!(
-                outbox.take_published::<aidb_engine::env::StdEnv>().len(),
-                64.min(100 - ahead),
-                "Raft gets another turn after these"
-            );
+            assert_eq!(outbox.take_published().len(), 64.min(100 - ahead), "Raft gets another turn after these");
         }
     }
 }

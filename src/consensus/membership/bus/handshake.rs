@@ -25,15 +25,14 @@ use crate::cluster::frames::format::{Greeting, Hello, Purpose};
 use crate::cluster::frames::gossip::format::Credentials;
 use crate::membership::address::ListedNode;
 use crate::membership::settings::SettingNames;
-use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
-use aidb_engine::env::NodeId;
-use aidb_engine::planted;
+use aidb_env::NodeId;
+use aidb_env::planted;
 
 /// The HELLO version sent to untrusted peers. Released versions reject it before recording the other fields.
 const WITHHELD: u32 = 0;
 
-impl<P: Platform> Links<P> {
+impl Links {
     /// Returns the first frame to a node.
     pub(super) fn handshake(&self, to: NodeId, purpose: Purpose) -> Handshake {
         let identities = self.identities();
@@ -43,15 +42,8 @@ impl<P: Platform> Links<P> {
         let list = members.hash();
         let identity = identities.own;
         let is_new = identities.is_new();
-        let hello = Hello {
-            version: members.program.protocol(),
-            node,
-            list,
-            identity,
-            is_new,
-            receiver,
-            clock_ms: clock_ms::<P>(),
-        };
+        let hello =
+            Hello { version: members.program.protocol(), node, list, identity, is_new, receiver, clock_ms: clock_ms() };
         let credentials =
             Credentials { address: members.node(node).to_string(), proofs: self.passwords().proofs(&hello) };
         Handshake {
@@ -89,7 +81,7 @@ impl<P: Platform> Links<P> {
 
     /// Returns whether the cluster has metadata, or is about to write its first one.
     fn has_metadata(&self) -> bool {
-        planted!(P::current(), "cluster_empty_node_stays" => return self.cluster() != 0);
+        planted!("cluster_empty_node_stays" => return self.cluster() != 0);
         self.cluster() != 0 || self.owner().is_some_and(|owner| owner.has_had_election())
     }
 
@@ -137,7 +129,7 @@ impl<P: Platform> Links<P> {
         if self.is_of_former_cluster(greeting) {
             return Err(broken(format!("the peer has data from before the recovery: start it with an empty {dir}")));
         }
-        planted!(P::current(), "link_stranger_admitted" => let hello = &Hello { list: self.members().hash(), ..*hello });
+        planted!("link_stranger_admitted" => let hello = &Hello { list: self.members().hash(), ..*hello });
         if hello.list != self.members().hash() {
             return Err(broken(format!("the peer was started with a different {alike}")));
         }
@@ -161,12 +153,12 @@ impl<P: Platform> Links<P> {
         }
 
         let is_replacement = self.is_replacement(hello);
-        planted!(P::current(), "cluster_empty_node_stays" => let is_replacement = false);
+        planted!("cluster_empty_node_stays" => let is_replacement = false);
         if is_replacement {
             return Err(broken("the peer has an empty directory and must join as a new node"));
         }
 
-        run_blocking::<P, _>(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
+        run_blocking(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
         if hello.receiver == identities.own && !identities.is_own(greeting) {
             self.is_outdated.store(true, Ordering::Release);
         }
@@ -174,7 +166,7 @@ impl<P: Platform> Links<P> {
             return Err(broken("this node's directory is an older copy: the peer has seen a later state of it"));
         }
 
-        run_blocking::<P, _>(|| identities.meet(node, greeting)).map_err(broken)?;
+        run_blocking(|| identities.meet(node, greeting)).map_err(broken)?;
         if let Some(address) = address {
             self.relocate(node, address);
         }
@@ -193,7 +185,7 @@ impl<P: Platform> Links<P> {
 
     /// Returns whether the cluster of a peer has taken the place of this one.
     fn is_successor(&self, other: &Handshake) -> bool {
-        planted!(P::current(), "recovery_spares_former_nodes" => return false);
+        planted!("recovery_spares_former_nodes" => return false);
         other.replaces == Some(self.cluster())
     }
 
@@ -224,7 +216,7 @@ impl<P: Platform> Links<P> {
         let is_unknown = hello.version == protocol && !members.has(node);
         if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
             // Without an address, a later attempt finds the node in this node's copy of the metadata.
-            planted!(P::current(), "cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
+            planted!("cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
             let address = match address {
                 Some(address) if members.is_later(node) => address,
                 _ => return Err(io::ErrorKind::NotFound.into()),

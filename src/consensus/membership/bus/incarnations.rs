@@ -18,18 +18,17 @@
 use crate::cluster::frames::format::Start;
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
-use crate::runtime::Platform;
 use aidb_engine::base::logging;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::NodeId;
+use aidb_env::{Env, NodeId};
 
 const HISTORY_LEN: usize = 100;
 /// The ID that stands for the local node in the file.
 const LOCAL_NODE: u64 = 0;
 
 /// This node's recent starts, and the latest start seen from each peer.
-pub(super) struct Incarnations<P: Platform> {
-    dir: NodeDir<P>,
+pub(super) struct Incarnations {
+    dir: NodeDir,
     local: Vec<Start>,
     seen: SortedMap<u64, Start>,
     /// Each peer's previous start, since a HELLO that carries it may still be in flight.
@@ -44,12 +43,12 @@ fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
     text.lines().map(line).collect()
 }
 
-impl<P: Platform> Incarnations<P> {
+impl Incarnations {
     /// Loads the `STARTS` file from `dir`, if it exists, and records a new incarnation.
     ///
     /// # Errors
     /// Fails if the file is unreadable or corrupt.
-    pub(super) fn open(dir: &NodeDir<P>) -> Result<Incarnations<P>, Failure> {
+    pub(super) fn open(dir: &NodeDir) -> Result<Incarnations, Failure> {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (local, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == LOCAL_NODE);
         let local = local.into_iter().map(|(_, start)| start).collect();
@@ -65,7 +64,7 @@ impl<P: Platform> Incarnations<P> {
         for (node, start) in reported {
             self.advance(*node, *start);
         }
-        self.local.push(self.last().next(P::current().rand_u64()));
+        self.local.push(self.last().next(Env::current().rand_u64()));
         if !self.write() {
             // Never announce an incarnation that has not been persisted.
             self.local.pop();
@@ -130,28 +129,27 @@ impl<P: Platform> Incarnations<P> {
 #[allow(clippy::disallowed_methods, reason = "tests of real files")]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     #[test]
     fn detects_directory_restored_from_old_copy() {
         let local = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         let node = NodeId(2);
-        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
-        let first = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::new(other.path())).unwrap();
+        let first = Incarnations::open(&NodeDir::new(local.path())).unwrap();
         assert!(others.meet(node, first.last()) && others.meet(node, first.last()));
         let copy = std::fs::read(local.path().join(NodeFile::Incarnations.name())).unwrap();
-        let second = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        let second = Incarnations::open(&NodeDir::new(local.path())).unwrap();
         assert!(second.has(others.of(node)) && others.meet(node, second.last()));
 
         std::fs::write(local.path().join(NodeFile::Incarnations.name()), copy).unwrap();
-        let mut restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
-        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        let mut restored = Incarnations::open(&NodeDir::new(local.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::new(other.path())).unwrap();
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
 
         // Restarting again does not hide that the directory is stale.
-        restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        restored = Incarnations::open(&NodeDir::new(local.path())).unwrap();
         assert!(!restored.has(others.of(node)));
     }
 
@@ -161,8 +159,8 @@ mod tests {
         let other = tempfile::tempdir().unwrap();
         let node = NodeId(2);
         let file = local.path().join(NodeFile::Incarnations.name());
-        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
-        let mut running = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::new(other.path())).unwrap();
+        let mut running = Incarnations::open(&NodeDir::new(local.path())).unwrap();
         let first = running.last();
         let copy = std::fs::read(&file).unwrap();
         assert!(others.meet(node, first));
@@ -171,19 +169,19 @@ mod tests {
         assert!(others.meet(node, first), "a HELLO may still be in flight");
 
         std::fs::write(file, copy).unwrap();
-        let restored = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
-        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        let restored = Incarnations::open(&NodeDir::new(local.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::new(other.path())).unwrap();
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
     }
 
     #[test]
     fn accepts_incarnation_older_than_history() {
         let local = tempfile::tempdir().unwrap();
-        let seen = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap().last();
+        let seen = Incarnations::open(&NodeDir::new(local.path())).unwrap().last();
         for _ in 0..2 * HISTORY_LEN {
-            Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+            Incarnations::open(&NodeDir::new(local.path())).unwrap();
         }
-        let starts = Incarnations::open(&NodeDir::<StdEnv>::new(local.path())).unwrap();
+        let starts = Incarnations::open(&NodeDir::new(local.path())).unwrap();
         assert!(starts.has(seen) && starts.has(Start::default()));
         assert!(!starts.has(starts.last().next(7)), "that start never happened");
     }

@@ -57,11 +57,11 @@ use crate::cluster::frames::request::format::Outcome;
 use crate::membership::address::ListedNode;
 use crate::membership::node_list::NodeList;
 use crate::raft::GroupId;
+use crate::runtime::Network;
 use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
-use crate::runtime::{Network, Platform};
 use aidb_engine::base::logging;
-use aidb_engine::env::{Mutex, Net, NodeId, RwLock};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, Net, NodeId, RwLock};
 
 /// Maximum bytes of pub/sub messages queued for a peer.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
@@ -86,9 +86,9 @@ const STATUS_BYTES_MAX: usize = 16 << 10;
 /// [`Net::send`] never blocks. Messages sent while disconnected are lost, and those sent just before a connection
 /// breaks may be. Messages arrive whole and in order within a connection. Each comes from the node that it names, and
 /// that node still has its data. A peer that is silent for two seconds is considered down, and the links reconnect.
-pub struct Links<P: Platform> {
-    members: RwLock<P, Arc<NodeList>>,
-    peers: RwLock<P, BTreeMap<NodeId, Arc<Peer<P>>>>,
+pub struct Links {
+    members: RwLock<Arc<NodeList>>,
+    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Wakes the task that connects to new nodes.
     members_changed: Notify,
     /// The cluster ID, 0 without metadata.
@@ -98,18 +98,18 @@ pub struct Links<P: Platform> {
     /// The node that the links belong to.
     owner: OnceLock<Weak<dyn LinkOwner>>,
     /// The running tasks; `None` once the links are closed.
-    tasks: Mutex<P, Option<Vec<Task<P>>>>,
+    tasks: Mutex<Option<Vec<Task>>>,
     /// Set once the node's own log is open.
-    identities: OnceLock<PeerIdentities<P>>,
+    identities: OnceLock<PeerIdentities>,
     /// The warnings logged so far.
-    reported: Mutex<P, BTreeSet<String>>,
+    reported: Mutex<BTreeSet<String>>,
     /// Why a peer was most recently refused.
-    refusal: Mutex<P, Option<String>>,
+    refusal: Mutex<Option<String>>,
     /// The nodes that have sent a HELLO since startup, and the deadline for the rest.
-    greeted: Mutex<P, BTreeSet<NodeId>>,
+    greeted: Mutex<BTreeSet<NodeId>>,
     /// Wakes its waiters in order, which keeps simulations deterministic.
     was_greeted: Notify,
-    greeting_deadline: OnceLock<Instant<P>>,
+    greeting_deadline: OnceLock<Instant>,
     /// This node's directory is stale: a peer has seen a later state of it.
     pub(super) is_outdated: AtomicBool,
     /// Another cluster has superseded this one, so all messages are blocked.
@@ -117,11 +117,11 @@ pub struct Links<P: Platform> {
     /// This node's most recently renewed start, or 0 if it has not renewed one yet.
     renewed: AtomicU64,
 
-    pub(super) guard: Guard<P>,
-    pub clocks: Clocks<P>,
+    pub(super) guard: Guard,
+    pub clocks: Clocks,
     /// The state that this node reports to its peers.
-    own: Mutex<P, (Status, Gossip)>,
-    own_vitals: Mutex<P, Vitals>,
+    own: Mutex<(Status, Gossip)>,
+    own_vitals: Mutex<Vitals>,
     /// Triggers an immediate report, because peers are waiting for it.
     own_changed: Notify,
 
@@ -140,8 +140,8 @@ pub struct Dismissal {
 
 /// The connection to another node.
 #[derive(Default)]
-struct Peer<P: Platform> {
-    outbox: Mutex<P, Outbox>,
+struct Peer {
+    outbox: Mutex<Outbox>,
     message_queued: Notify,
     pub connected: AtomicBool,
     /// The protocol version negotiated with the peer.
@@ -150,30 +150,30 @@ struct Peer<P: Platform> {
     is_unsupported: AtomicBool,
     pub since_ms: AtomicU64,
     /// The peer's latest status report.
-    status: Mutex<P, Option<Status>>,
+    status: Mutex<Option<Status>>,
     /// Notified when the peer is removed from the cluster, to close the connection.
     removed: Notify,
     /// The latest gossip received on the current connection, and when it arrived.
-    gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
+    gossip: Mutex<Option<(Gossip, Instant)>>,
     /// The health data in the last report.
-    vitals: Mutex<P, Option<Vitals>>,
+    vitals: Mutex<Option<Vitals>>,
     /// The time at which the last connection broke.
-    lost_at: Mutex<P, Option<Instant<P>>>,
+    lost_at: Mutex<Option<Instant>>,
     /// Notified to cut the reconnect backoff short.
     retry: Notify,
     /// A task is maintaining the connection.
     has_task: AtomicBool,
 }
 
-impl<P: Platform> Peer<P> {
+impl Peer {
     /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
     async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
-        let fragment_bytes = knobs::FRAGMENT_BYTES.get(&P::current());
-        let fragmenter = Fragmenter::<P> { outbox: &self.outbox, sent, fragment_bytes };
+        let fragment_bytes = knobs::FRAGMENT_BYTES.get();
+        let fragmenter = Fragmenter { outbox: &self.outbox, sent, fragment_bytes };
         loop {
             let (published, messages, has_urgent) = {
                 let mut outbox = self.outbox.lock();
-                (outbox.take_published::<P>(), std::mem::take(&mut outbox.messages), !outbox.urgent.is_empty())
+                (outbox.take_published(), std::mem::take(&mut outbox.messages), !outbox.urgent.is_empty())
             };
             if has_urgent {
                 fragmenter.write_urgent(writer).await?;
@@ -182,7 +182,7 @@ impl<P: Platform> Peer<P> {
             let is_idle = messages.is_empty() && published.is_empty();
             for published in published {
                 fragmenter.write(writer, FrameKind::Published, &published).await?;
-                planted!(P::current(), "link_message_repeated" => write_frame(writer, FrameKind::Published, &published).await?);
+                planted!("link_message_repeated" => write_frame(writer, FrameKind::Published, &published).await?);
                 sent.count(&published);
             }
 
@@ -200,14 +200,14 @@ impl<P: Platform> Peer<P> {
             }
 
             writer.flush().await?;
-            if is_idle && timeout::<P, _>(KEEPALIVE_INTERVAL, self.message_queued.notified()).await.is_err() {
+            if is_idle && timeout(KEEPALIVE_INTERVAL, self.message_queued.notified()).await.is_err() {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
         }
     }
 }
 
-impl<P: Platform> Net for Links<P> {
+impl Net for Links {
     fn send(&self, to: NodeId, message: Bytes) {
         self.post(to, FrameKind::Raft, message);
     }
@@ -215,7 +215,7 @@ impl<P: Platform> Net for Links<P> {
     fn is_backlogged(&self, to: NodeId) -> bool {
         let Some(peer) = self.peer(to) else { return false };
         let outbox = peer.outbox.lock();
-        outbox.is_fragmenting || outbox.bytes > knobs::FRAGMENT_BYTES.get(&P::current())
+        outbox.is_fragmenting || outbox.bytes > knobs::FRAGMENT_BYTES.get()
     }
 
     fn send_urgent(&self, to: NodeId, message: Bytes) {
@@ -226,10 +226,10 @@ impl<P: Platform> Net for Links<P> {
     }
 }
 
-impl<P: Platform> Links<P> {
+impl Links {
     /// Queues a message in a peer's outbox.
     fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
-        self.enqueue(to, |outbox| outbox.push::<P>(kind, message));
+        self.enqueue(to, |outbox| outbox.push(kind, message));
     }
 
     /// Calls `push` on a node's outbox if messages may be sent to it. `push` returns whether it added one.
@@ -250,22 +250,22 @@ impl<P: Platform> Links<P> {
     }
 
     /// Creates links to the other nodes in `members`. Call [`start`](Self::start) to connect them.
-    pub fn new(members: NodeList) -> Arc<Links<P>> {
+    pub fn new(members: NodeList) -> Arc<Links> {
         Links::guarded(members, Guard::default())
     }
 
     /// Like [`new`](Self::new), but authenticates connections with `guard`.
-    pub(crate) fn guarded(members: NodeList, guard: Guard<P>) -> Arc<Links<P>> {
+    pub(crate) fn guarded(members: NodeList, guard: Guard) -> Arc<Links> {
         let peers = members.others().map(|node| (node, Arc::default())).collect();
         Arc::new(Links {
-            members: RwLock::<P, _>::new(Arc::new(members)),
-            peers: RwLock::<P, _>::new(peers),
+            members: RwLock::new(Arc::new(members)),
+            peers: RwLock::new(peers),
             members_changed: Notify::new(),
             cluster: AtomicU64::new(0),
             dismissal: OnceLock::new(),
             versions: OnceLock::new(),
             owner: OnceLock::new(),
-            tasks: Mutex::<P, _>::new(Some(Vec::new())),
+            tasks: Mutex::new(Some(Vec::new())),
             identities: OnceLock::new(),
             reported: Default::default(),
             refusal: Default::default(),
@@ -277,7 +277,7 @@ impl<P: Platform> Links<P> {
             renewed: AtomicU64::new(0),
 
             guard,
-            clocks: Clocks::new(Reading::now::<P>()),
+            clocks: Clocks::new(Reading::now()),
             own: Default::default(),
             own_vitals: Default::default(),
             own_changed: Notify::new(),
@@ -380,15 +380,15 @@ impl<P: Platform> Links<P> {
         for task in &tasks {
             task.abort();
         }
-        while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < deadline {
-            sleep::<P>(Duration::from_millis(1)).await;
+        while !tasks.iter().all(Task::is_finished) && Instant::now() < deadline {
+            sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// Takes the running tasks and prevents new ones from starting. Also returns the deadline for them to exit.
-    fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
+    fn take_tasks(&self) -> (Vec<Task>, Instant) {
         let mut tasks = self.tasks.lock();
-        let deadline = Instant::<P>::now() + CLOSE_TIMEOUT;
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
         (tasks.take().unwrap_or_default(), deadline)
     }
 
@@ -463,20 +463,18 @@ impl<P: Platform> Links<P> {
     }
 
     fn is_out_of_reach(&self, node: NodeId) -> bool {
-        let is_past_gossip_delay =
-            |peer: Arc<Peer<P>>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
+        let is_past_gossip_delay = |peer: Arc<Peer>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
         !self.is_up(node) && self.peer(node).is_some_and(is_past_gossip_delay)
     }
 
     /// Returns whether a connected node has sent a report after `time`.
-    pub(crate) fn has_reported_since(&self, node: NodeId, time: Instant<P>) -> bool {
+    pub(crate) fn has_reported_since(&self, node: NodeId, time: Instant) -> bool {
         self.peer(node).is_some_and(|peer| peer.gossip.lock().as_ref().is_some_and(|(_, at)| *at > time))
     }
 
     /// Returns the connected peer that claims leadership of `group` with the highest term.
     pub(crate) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
-        let term =
-            |peer: &Peer<P>| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
+        let term = |peer: &Peer| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
         let peers = self.peers.read();
         let connected = peers.iter().filter(|(_, peer)| peer.connected.load(Ordering::Acquire));
         connected.filter_map(|(node, peer)| Some((term(peer)?, *node))).max().map(|(_, node)| node)
@@ -515,7 +513,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    fn peer(&self, node: NodeId) -> Option<Arc<Peer<P>>> {
+    fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
         self.peers.read().get(&node).cloned()
     }
 
@@ -539,12 +537,12 @@ impl<P: Platform> Links<P> {
     pub fn start<N: Network>(
         self: &Arc<Self>,
         network: N,
-        identities: PeerIdentities<P>,
+        identities: PeerIdentities,
         receive: impl Fn(&[u8]) -> bool + Clone + Send + Sync + 'static,
         changed: impl Fn() + Clone + Send + Sync + 'static,
     ) {
         assert!(self.identities.set(identities).is_ok(), "links start once");
-        let _ = self.greeting_deadline.set(Instant::<P>::now() + GREETING_TIMEOUT);
+        let _ = self.greeting_deadline.set(Instant::now() + GREETING_TIMEOUT);
         let network = Arc::new(network);
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         self.spawn("renew", self.clone().renew_starts());
@@ -556,11 +554,11 @@ impl<P: Platform> Links<P> {
                 let ends = (peer, network.address_of(&stream).ok());
                 links.spawn("link", links.clone().run_incoming(Box::new(stream), ends, receive.clone()));
             };
-            accept_each::<P, _, _>(|| network.accept(), on_accept).await;
+            accept_each(|| network.accept(), on_accept).await;
         });
     }
 
-    pub(super) fn identities(&self) -> &PeerIdentities<P> {
+    pub(super) fn identities(&self) -> &PeerIdentities {
         self.identities.get().expect("links have started")
     }
 
@@ -584,15 +582,15 @@ impl<P: Platform> Links<P> {
 
     /// Periodically renews this node's start and records those of its peers.
     async fn renew_starts(self: Arc<Self>) {
-        planted!(P::current(), "cluster_start_never_renewed" => return);
+        planted!("cluster_start_never_renewed" => return);
         loop {
-            sleep::<P>(knobs::RENEWAL_INTERVAL.get(&P::current())).await;
-            knobs::RENEWAL_INTERVAL.record(&P::current(), true);
+            sleep(knobs::RENEWAL_INTERVAL.get()).await;
+            knobs::RENEWAL_INTERVAL.record(true);
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
             let reported: Vec<_> = self.members().others().filter_map(start).collect();
             // A stale copy running alone must not advance its start.
             if !reported.is_empty() {
-                self.renewed.store(run_blocking::<P, _>(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
+                self.renewed.store(run_blocking(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
             }
         }
     }
@@ -625,12 +623,12 @@ impl<P: Platform> Links<P> {
         self: Arc<Self>,
         network: Arc<N>,
         node: NodeId,
-        peer: Arc<Peer<P>>,
+        peer: Arc<Peer>,
         changed: impl Fn(),
     ) {
         let mut backoff = BACKOFF_MIN;
         while self.peer(node).is_some_and(|now| Arc::ptr_eq(&now, &peer)) {
-            let started_at = Instant::<P>::now();
+            let started_at = Instant::now();
             let result = tokio::select! {
                 biased;
                 () = peer.removed.notified() => Ok(()),
@@ -638,7 +636,7 @@ impl<P: Platform> Links<P> {
             };
 
             if peer.connected.load(Ordering::Acquire) {
-                *peer.lost_at.lock() = Some(Instant::<P>::now());
+                *peer.lost_at.lock() = Some(Instant::now());
                 peer.connected.store(false, Ordering::Release);
                 *peer.outbox.lock() = Outbox::default();
                 if let Some(status) = peer.status.lock().as_mut() {
@@ -663,7 +661,7 @@ impl<P: Platform> Links<P> {
             }
 
             // Retry whether the backoff elapsed or was cut short.
-            let _ = timeout::<P, _>(backoff, peer.retry.notified()).await;
+            let _ = timeout(backoff, peer.retry.notified()).await;
             backoff = (backoff * 2).clamp(BACKOFF_MIN / 2, BACKOFF_MAX);
         }
     }
@@ -705,17 +703,17 @@ impl<P: Platform> Links<P> {
         &self,
         network: &N,
         node: NodeId,
-        peer: &Peer<P>,
+        peer: &Peer,
         changed: &impl Fn(),
     ) -> io::Result<()> {
-        planted!(P::current(), "link_not_renewed" => if peer.lost_at.lock().is_some() { return Ok(()) });
+        planted!("link_not_renewed" => if peer.lost_at.lock().is_some() { return Ok(()) });
         let (wire, ip) = self.connect(network, node).await?;
         let (reader, writer) = split(wire);
         let mut reader = BufReader::new(reader);
         let mut writer = BufWriter::with_capacity(64 << 10, writer);
         write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
         writer.flush().await?;
-        let answer = read_hello::<P>(&mut reader).await?;
+        let answer = read_hello(&mut reader).await?;
         if answer.greeting.cluster != 0
             && let Some(address) = &self.members().address(node)
         {
@@ -734,7 +732,7 @@ impl<P: Platform> Links<P> {
             has_reported = self.receive_report(node, peer, &mut reader, false, changed).await?;
         }
 
-        peer.since_ms.store(clock_ms::<P>(), Ordering::Relaxed);
+        peer.since_ms.store(clock_ms(), Ordering::Relaxed);
         peer.connected.store(true, Ordering::Release);
         changed();
         tokio::select! {
@@ -749,7 +747,7 @@ impl<P: Platform> Links<P> {
     async fn receive_status(
         &self,
         node: NodeId,
-        peer: &Peer<P>,
+        peer: &Peer,
         reader: &mut BufReader<ReadHalf<Wire>>,
         mut has_reported: bool,
         changed: &impl Fn(),
@@ -763,7 +761,7 @@ impl<P: Platform> Links<P> {
     async fn receive_report(
         &self,
         node: NodeId,
-        peer: &Peer<P>,
+        peer: &Peer,
         reader: &mut BufReader<ReadHalf<Wire>>,
         has_reported: bool,
         changed: &impl Fn(),
@@ -771,7 +769,7 @@ impl<P: Platform> Links<P> {
         let version = peer.version.load(Ordering::Relaxed);
         self.check_version(node, version)?;
         let mut body = Vec::new();
-        match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
+        match read_frame(reader, &mut body, STATUS_BYTES_MAX).await? {
             FrameKind::Status => {
                 let report = Gossip::decode(&body).ok_or_else(|| broken("unrecognized status report"))?;
                 let is_unsupported = version == VERSION_MIN && !is_previous_release(self.members().program, &report.0);
@@ -799,8 +797,8 @@ impl<P: Platform> Links<P> {
     }
 
     /// Records a peer's status report. Returns whether its view of the groups changed.
-    fn record_report(&self, node: NodeId, peer: &Peer<P>, (status, gossip): (Status, Gossip)) -> bool {
-        if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now::<P>()) {
+    fn record_report(&self, node: NodeId, peer: &Peer, (status, gossip): (Status, Gossip)) -> bool {
+        if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now()) {
             logging::warn!("{warning}");
         }
         let members = self.members();
@@ -822,8 +820,7 @@ impl<P: Platform> Links<P> {
         let now = terms(&status.leads);
         let groups = gossip.groups.clone();
         let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
-        let previous_groups =
-            peer.gossip.lock().replace((gossip, Instant::<P>::now())).map(|(before, _)| before.groups);
+        let previous_groups = peer.gossip.lock().replace((gossip, Instant::now())).map(|(before, _)| before.groups);
         before.unwrap_or_default() != now || previous_groups.unwrap_or_default() != groups
     }
 
@@ -846,12 +843,12 @@ impl<P: Platform> Links<P> {
         ];
         writer.write_all(&hello.concat()).await?;
         writer.flush().await?;
-        if self.check(&read_hello::<P>(&mut reader).await?, ip)? != node {
+        if self.check(&read_hello(&mut reader).await?, ip)? != node {
             return Err(broken("a different node is listening at that address"));
         }
 
         let mut body = Vec::new();
-        let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let kind = timeout(HELLO_TIME, read_frame(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
         let is_admitted = kind == FrameKind::Client && body == [1];
         Ok(is_admitted.then(|| -> Wire { Box::new(join(reader, writer)) }))
     }
@@ -864,15 +861,11 @@ impl<P: Platform> Links<P> {
 
 /// Connects to the first of a node's addresses that answers, and authenticates with the shared secret. Also returns
 /// that address.
-pub async fn connect<P: Platform, N: Network>(
-    network: &N,
-    guard: &Guard<P>,
-    listed: &ListedNode,
-) -> io::Result<(Wire, IpAddr)> {
-    let found = timeout::<P, _>(DNS_TIMEOUT, network.look_up(&listed.host, listed.link_port)).await?;
+pub async fn connect<N: Network>(network: &N, guard: &Guard, listed: &ListedNode) -> io::Result<(Wire, IpAddr)> {
+    let found = timeout(DNS_TIMEOUT, network.look_up(&listed.host, listed.link_port)).await?;
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     for address in found.map_err(|error| broken(format!("cannot resolve its host name ({error})")))? {
-        match timeout::<P, _>(HELLO_TIME, network.connect(address)).await {
+        match timeout(HELLO_TIME, network.connect(address)).await {
             Ok(Ok(stream)) => {
                 network.prepare(&stream, Duration::ZERO);
                 network.limit_unsent(&stream, UNSENT_BYTES_MAX);
@@ -885,6 +878,6 @@ pub async fn connect<P: Platform, N: Network>(
     Err(failure)
 }
 
-pub(crate) fn clock_ms<P: Platform>() -> u64 {
-    P::current().wall().0 / 1000
+pub(crate) fn clock_ms() -> u64 {
+    Env::current().wall().0 / 1000
 }

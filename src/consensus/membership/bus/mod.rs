@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::address::ListedNode;
 use crate::cluster::frames::format::{FrameKind, Hello, PassedClient};
 use crate::cluster::frames::request::format::{Outcome, RequestKind};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use passwords::Passwords;
 use transport::Wire;
 

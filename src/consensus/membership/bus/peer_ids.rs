@@ -14,18 +14,17 @@ use super::incarnations::Incarnations;
 use crate::cluster::frames::format::{Greeting, Start};
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
-use crate::runtime::Platform;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Mutex, NodeId};
+use aidb_env::{Env, Mutex, NodeId};
 
 /// The log identities that this node has recorded for its peers.
-pub struct PeerIdentities<P: Platform> {
-    dir: NodeDir<P>,
+pub struct PeerIdentities {
+    dir: NodeDir,
     /// The identity of this node's log.
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
-    peers: Mutex<P, SortedMap<u64, u64>>,
-    starts: Mutex<P, Incarnations<P>>,
+    peers: Mutex<SortedMap<u64, u64>>,
+    starts: Mutex<Incarnations>,
 }
 
 pub(in crate::membership) fn parse(text: &str) -> Option<SortedMap<u64, u64>> {
@@ -36,23 +35,23 @@ pub(in crate::membership) fn parse(text: &str) -> Option<SortedMap<u64, u64>> {
     text.lines().map(line).collect()
 }
 
-impl<P: Platform> PeerIdentities<P> {
+impl PeerIdentities {
     /// Reads the `NODES` file in `dir`, treating a missing file as empty. `own` is this node's log identity, and
     /// `is_new` returns whether no node relies on that log yet.
     ///
     /// # Errors
     /// Fails if the file is unreadable or malformed.
     pub fn open(
-        env: P,
+        env: Env,
         dir: &Path,
         own: u64,
         is_new: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Result<PeerIdentities<P>, String> {
+    ) -> Result<PeerIdentities, String> {
         let dir = NodeDir::in_env(env, dir);
         let peers = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
         let starts = Incarnations::open(&dir)?;
-        let peers = Mutex::<P, _>::new(peers);
-        let starts = Mutex::<P, _>::new(starts);
+        let peers = Mutex::new(peers);
+        let starts = Mutex::new(starts);
         Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), peers, starts })
     }
 
@@ -69,12 +68,7 @@ impl<P: Platform> PeerIdentities<P> {
     /// Builds the greeting to append to a HELLO for node `to`.
     pub(super) fn greeting(&self, to: NodeId) -> Greeting {
         let starts = self.starts.lock();
-        Greeting {
-            speaks: super::frame::own_version::<P>(),
-            start: starts.last(),
-            met: starts.of(to),
-            ..Greeting::SILENT
-        }
+        Greeting { speaks: super::frame::own_version(), start: starts.last(), met: starts.of(to), ..Greeting::SILENT }
     }
 
     /// Returns whether the incarnation that the peer last saw could belong to this directory.
@@ -129,12 +123,12 @@ impl<P: Platform> PeerIdentities<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::{Env, StdEnv, write_file_atomic};
+    use aidb_env::{Env, write_file_atomic};
 
     #[test]
     fn a_peer_that_returns_with_another_log_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || PeerIdentities::open(StdEnv, dir.path(), 1, || false);
+        let open = || PeerIdentities::open(Env::current(), dir.path(), 1, || false);
         let known = open().unwrap();
         known.check(NodeId(2), 20, true).unwrap();
         known.check(NodeId(3), 30, true).unwrap();
@@ -143,7 +137,8 @@ mod tests {
         assert!(known.check(NodeId(3), 31, false).unwrap_err().to_string().contains("other data"));
         known.check(NodeId(3), 31, true).unwrap();
         assert!(known.check(NodeId(3), 30, false).is_err(), "the replaced log is stale");
-        write_file_atomic(StdEnv.disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n").unwrap();
+        write_file_atomic(Env::current().disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n")
+            .unwrap();
         assert!(open().is_err());
     }
 }

@@ -21,9 +21,8 @@ use super::versions::{UNSUPPORTED_PEER, VERSION_MIN};
 use crate::cluster::frames::format::{FrameKind, Purpose};
 use crate::cluster::frames::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::membership::address::ListedNode;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
-use aidb_engine::env::NodeId;
+use aidb_env::{Env, NodeId};
 
 /// Maximum size of a request or reply.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -33,11 +32,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reads the next request from a connection.
-pub async fn read_request<P: Platform>(
-    reader: &mut BufReader<impl AsyncRead + Unpin>,
-) -> io::Result<(RequestKind, Bytes)> {
+pub async fn read_request(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<(RequestKind, Bytes)> {
     let mut body = Vec::new();
-    let kind = read_frame::<P>(reader, &mut body, REQUEST_BYTES_MAX).await?;
+    let kind = read_frame(reader, &mut body, REQUEST_BYTES_MAX).await?;
     match decode_request(&body) {
         Some((request, data)) if kind == FrameKind::Request => Ok((request, Bytes::copy_from_slice(data))),
         _ => Err(broken("unrecognized request")),
@@ -45,14 +42,14 @@ pub async fn read_request<P: Platform>(
 }
 
 /// Serves requests until the connection closes. `from` returns the sender's ID.
-pub(super) async fn serve_requests<P: Platform>(
+pub(super) async fn serve_requests(
     owner: &Arc<dyn LinkOwner>,
     from: impl Fn() -> Option<NodeId>,
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     loop {
-        let (kind, data) = read_request::<P>(reader).await?;
+        let (kind, data) = read_request(reader).await?;
         let (sender, mut replies) = mpsc::channel(1);
         owner.clone().receive_request(from(), kind, data, sender);
         loop {
@@ -62,7 +59,7 @@ pub(super) async fn serve_requests<P: Platform>(
                     Some(outcome) => write_frame(writer, FrameKind::Reply, &outcome.encode()).await?,
                     None => break,
                 },
-                () = sleep::<P>(KEEPALIVE_INTERVAL) => write_frame(writer, FrameKind::Raft, &[]).await?,
+                () = sleep(KEEPALIVE_INTERVAL) => write_frame(writer, FrameKind::Raft, &[]).await?,
             }
             writer.flush().await?;
         }
@@ -70,23 +67,23 @@ pub(super) async fn serve_requests<P: Platform>(
 }
 
 /// A client connection for sending requests to a peer.
-pub struct Requester<P: Platform> {
+pub struct Requester {
     wire: BufReader<Wire>,
     /// The peer's HELLO.
     pub other: Handshake,
-    platform: PhantomData<P>,
+    platform: PhantomData<Env>,
 }
 
-impl<P: Platform> Requester<P> {
+impl Requester {
     /// Sends `hello` and reads the peer's HELLO.
     ///
     /// # Errors
     /// Fails if the connection breaks or the peer is not a node.
-    pub async fn greet(wire: Wire, hello: &Handshake) -> io::Result<Requester<P>> {
+    pub async fn greet(wire: Wire, hello: &Handshake) -> io::Result<Requester> {
         let mut wire = BufReader::with_capacity(64 << 10, wire);
         wire.write_all(&frame(FrameKind::Hello, &hello.encode())).await?;
         wire.flush().await?;
-        let other = read_hello::<P>(&mut wire).await?;
+        let other = read_hello(&mut wire).await?;
         Ok(Requester { wire, other, platform: PhantomData })
     }
 
@@ -103,7 +100,7 @@ impl<P: Platform> Requester<P> {
             self.wire.flush().await?;
             self.reply().await
         };
-        timeout::<P, _>(REPLY_TIMEOUT, exchange).await?
+        timeout(REPLY_TIMEOUT, exchange).await?
     }
 
     /// Returns the next reply, waiting indefinitely as long as keep-alives arrive.
@@ -113,7 +110,7 @@ impl<P: Platform> Requester<P> {
     pub async fn reply(&mut self) -> io::Result<Outcome> {
         loop {
             let mut body = Vec::new();
-            match read_frame::<P>(&mut self.wire, &mut body, REQUEST_BYTES_MAX).await? {
+            match read_frame(&mut self.wire, &mut body, REQUEST_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Reply => {
                     return Outcome::decode(&body).ok_or_else(|| broken("unrecognized reply"));
@@ -124,14 +121,14 @@ impl<P: Platform> Requester<P> {
     }
 }
 
-impl<P: Platform> Links<P> {
+impl Links {
     /// Opens a request connection to a cluster member.
     ///
     /// # Errors
     /// Fails if the node is unreachable.
-    pub async fn requester(&self, node: NodeId) -> io::Result<Requester<P>> {
-        let (wire, ip) = self.connect(&Sockets::<P>::default(), node).await?;
-        let requester = Requester::<P>::greet(wire, &self.handshake(node, Purpose::Request)).await?;
+    pub async fn requester(&self, node: NodeId) -> io::Result<Requester> {
+        let (wire, ip) = self.connect(&Sockets::default(), node).await?;
+        let requester = Requester::greet(wire, &self.handshake(node, Purpose::Request)).await?;
         match self.check(&requester.other, ip)? == node {
             true => Ok(requester),
             false => Err(broken("a different node is listening at that address")),
@@ -140,9 +137,9 @@ impl<P: Platform> Links<P> {
 
     /// Like [`requester`](Self::requester), for an arbitrary address. If a cluster member answers, the links use that
     /// address for it from now on.
-    pub async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester<P>> {
-        let (wire, ip) = connect(&Sockets::<P>::default(), &self.guard, address).await?;
-        let requester = Requester::<P>::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;
+    pub async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester> {
+        let (wire, ip) = connect(&Sockets::default(), &self.guard, address).await?;
+        let requester = Requester::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;
         // A failed check is fine, because the server does not have to be a member.
         let _ = self.check(&requester.other, ip);
         Ok(requester)

@@ -39,7 +39,7 @@ use rustls::{
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use aidb_engine::env::{Disk, Env, StdEnv, read_file};
+use aidb_env::{Disk, Env, read_file};
 
 /// Minimum secret length: 24 random bytes in Base64.
 const SECRET_CHARS_MIN: usize = 32;
@@ -67,10 +67,10 @@ impl ClusterSecrets {
     /// # Errors
     /// Fails if the file is unreadable or [`parse`](Self::parse) rejects it. The error includes the path.
     pub fn read(path: &Path) -> Result<ClusterSecrets, String> {
-        ClusterSecrets::read_from(StdEnv.disk(), path)
+        ClusterSecrets::read_from(Env::current().disk(), path)
     }
 
-    pub(super) fn read_from(disk: &impl Disk, path: &Path) -> Result<ClusterSecrets, String> {
+    pub(super) fn read_from(disk: &dyn Disk, path: &Path) -> Result<ClusterSecrets, String> {
         let name = path.display();
         let text = read_file(disk, path).map_err(|error| format!("cannot read {name}: {error}"))?;
         let text = Zeroizing::new(text);

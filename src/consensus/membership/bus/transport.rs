@@ -21,9 +21,9 @@ use crate::failure;
 use crate::membership::address::bind_ip;
 use crate::membership::{Failure, Program};
 use crate::runtime::tasks::{resolve, run_blocking, timeout};
-use crate::runtime::{ListenOptions, Listener, Network, Platform, Replayed, Runtime};
+use crate::runtime::{ListenOptions, Listener, Network, Replayed, Runtime, Socket, Stream};
 use aidb_engine::base::logging;
-use aidb_engine::env::Mutex;
+use aidb_env::{Env, Mutex};
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,26 +33,21 @@ const BACKLOG: u32 = 64;
 const TLS_HEAD: [u8; 3] = [0x16, 3, 1];
 
 /// Listeners for one port on several addresses. An empty set can still make outgoing connections.
-pub struct Sockets<P: Platform>(Vec<<P::Runtime as Runtime>::Listener>);
+#[derive(Default)]
+pub struct Sockets(Vec<Socket>);
 
-impl<P: Platform> Default for Sockets<P> {
-    fn default() -> Self {
-        Sockets(Vec::new())
-    }
-}
-
-impl<P: Platform> Sockets<P> {
+impl Sockets {
     /// Binds `port` on each address in the `bind` setting.
     ///
     /// # Errors
     /// An address cannot be bound, and is not marked as optional.
-    pub fn bind(addresses: &[String], port: u16) -> Result<Sockets<P>, Failure> {
+    pub fn bind(addresses: &[String], port: u16) -> Result<Sockets, Failure> {
         let mut sockets = Vec::new();
         for name in addresses {
             let address = SocketAddr::new(bind_ip(name)?, port);
             let is_optional = name.starts_with('-');
             // Disable dual-stack mode, because IPv4 addresses get separate sockets.
-            match P::Runtime::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
+            match Runtime::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
                 Ok(socket) => sockets.push(socket),
                 Err(_) if is_optional => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -65,8 +60,8 @@ impl<P: Platform> Sockets<P> {
     }
 }
 
-impl<P: Platform> Listener for Sockets<P> {
-    type Stream = <P::Runtime as Runtime>::Stream;
+impl Listener for Sockets {
+    type Stream = Stream;
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.first().map_or(Err(io::ErrorKind::AddrNotAvailable.into()), Listener::local_addr)
@@ -101,13 +96,13 @@ impl<P: Platform> Listener for Sockets<P> {
     }
 }
 
-impl<P: Platform> Network for Sockets<P> {
+impl Network for Sockets {
     fn look_up(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
-        resolve::<P>(host, port)
+        resolve(host, port)
     }
 
     fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send {
-        P::Runtime::connect(address, None)
+        Runtime::connect(address, None)
     }
 }
 
@@ -122,21 +117,21 @@ pub(super) fn broken(what: impl Into<String>) -> io::Error {
 
 /// Authenticates node connections with the cluster's shared secret, if one is configured.
 #[derive(Default)]
-pub struct Guard<P: Platform> {
+pub struct Guard {
     program: Program,
     file: Option<PathBuf>,
-    last: Mutex<P, Option<ClusterSecrets>>,
+    last: Mutex<Option<ClusterSecrets>>,
 }
 
-impl<P: Platform> Guard<P> {
+impl Guard {
     /// Reads the secrets from `file`.
     ///
     /// # Errors
     /// The file cannot be read, or has no valid secret.
-    pub fn open(program: Program, file: &Path) -> Result<Guard<P>, Failure> {
-        let secrets = ClusterSecrets::read_from(P::current().disk(), file);
+    pub fn open(program: Program, file: &Path) -> Result<Guard, Failure> {
+        let secrets = ClusterSecrets::read_from(Env::current().disk(), file);
         let secrets = secrets.map_err(|why| failure!("{}: {why}", program.names().secret.trim_start_matches('-')))?;
-        Ok(Guard { program, file: Some(file.to_owned()), last: Mutex::<P, _>::new(Some(secrets)) })
+        Ok(Guard { program, file: Some(file.to_owned()), last: Mutex::new(Some(secrets)) })
     }
 
     /// Returns whether outgoing connections are unauthenticated.
@@ -151,7 +146,7 @@ impl<P: Platform> Guard<P> {
 
     fn secrets(&self) -> Option<ClusterSecrets> {
         let file = self.file.as_ref()?;
-        let read = run_blocking::<P, _>(|| ClusterSecrets::read_from(P::current().disk(), file));
+        let read = run_blocking(|| ClusterSecrets::read_from(Env::current().disk(), file));
         let mut last = self.last.lock();
         match read {
             Ok(secrets) => *last = Some(secrets),
@@ -164,7 +159,7 @@ impl<P: Platform> Guard<P> {
     pub(super) async fn connect(&self, stream: Wire) -> io::Result<Wire> {
         let Some(config) = self.secrets().and_then(|secrets| secrets.client_config()) else { return Ok(stream) };
         let handshake = TlsConnector::from(config).connect(ClusterSecrets::server_name(), stream);
-        Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIMEOUT, handshake).await??))
+        Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??))
     }
 
     /// Performs mutual authentication on an incoming connection.
@@ -172,11 +167,11 @@ impl<P: Platform> Guard<P> {
         let Some(secrets) = self.secrets() else { return Ok(stream) };
         let mut head = [0; TLS_HEAD.len()];
         let file = self.program.names().secret;
-        timeout::<P, _>(HANDSHAKE_TIMEOUT, stream.read_exact(&mut head)).await??;
+        timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut head)).await??;
         let stream = Replayed::new(head.to_vec(), stream);
         match secrets.server_config() {
             Some(config) if head == TLS_HEAD => {
-                Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await??))
+                Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await??))
             }
             None if head == TLS_HEAD => {
                 Err(broken(format!("the peer uses a secret, but this node has none in its {file}")))
@@ -200,7 +195,7 @@ pub fn reason(error: &io::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::{Env, write_file_atomic};
+    use aidb_env::{Env, write_file_atomic};
 
     use tokio::io::{AsyncWriteExt, duplex};
 
@@ -209,19 +204,19 @@ mod tests {
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     struct Node {
-        guard: Guard<aidb_engine::env::StdEnv>,
+        guard: Guard,
         file: tempfile::NamedTempFile,
     }
 
     impl Node {
         fn new(secrets: &str) -> Node {
             let file = tempfile::NamedTempFile::new().unwrap();
-            write_file_atomic(aidb_engine::env::StdEnv.disk(), file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(Env::current().disk(), file.path(), secrets.as_bytes()).unwrap();
             Node { guard: Guard::open(Program::Server, file.path()).unwrap(), file }
         }
 
         fn change(&self, secrets: &str) {
-            write_file_atomic(aidb_engine::env::StdEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(Env::current().disk(), self.file.path(), secrets.as_bytes()).unwrap();
         }
 
         /// Returns whether a message sent to `other` is echoed back.

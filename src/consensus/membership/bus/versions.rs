@@ -17,11 +17,11 @@ use super::link::Links;
 use super::transport::broken;
 use crate::cluster::frames::format::Status;
 use crate::membership::Program;
-use crate::runtime::Platform;
+use aidb_engine::Release;
 use aidb_engine::base::needs::Needs;
 use aidb_engine::base::release::Need;
-use aidb_engine::env::NodeId;
-use aidb_engine::{Release, planted};
+use aidb_env::NodeId;
+use aidb_env::planted;
 
 /// The protocol version of the previous release.
 pub(crate) const VERSION_MIN: u32 = Release::PREVIOUS.protocol();
@@ -45,11 +45,11 @@ pub(crate) struct Versions {
 }
 
 /// Returns the protocol version to advertise, given the `compatible_with` setting.
-pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u32 {
-    own_version::<P>().min(compatible_with.map_or(u32::MAX, Release::protocol))
+pub(crate) fn spoken_version(compatible_with: Option<Release>) -> u32 {
+    own_version().min(compatible_with.map_or(u32::MAX, Release::protocol))
 }
 
-impl<P: Platform> Links<P> {
+impl Links {
     /// Sets the version constraints. Must be called before [`start`](Self::start).
     pub(crate) fn bound_versions(&self, versions: Versions) {
         assert!(self.versions.set(versions).is_ok(), "the version bounds are set only once");
@@ -57,12 +57,12 @@ impl<P: Platform> Links<P> {
 
     /// Returns the protocol version that this node advertises.
     pub fn own_version(&self) -> u32 {
-        spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
+        spoken_version(self.versions.get().and_then(|versions| versions.compatible_with))
     }
 
     /// Returns a feature that this node's data requires and a peer at `version` lacks.
     pub(super) fn unmet_need(&self, version: u32) -> Option<Need<'_>> {
-        planted!(P::current(), "gate_old_node_admitted" => return None);
+        planted!("gate_old_node_admitted" => return None);
         self.versions.get()?.needs.highest().filter(|need| version < need.release.protocol())
     }
 

@@ -17,22 +17,21 @@ use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ProgressState, RawNode};
 use aidb_engine::base::Result;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Env, Net};
-use aidb_engine::planted;
+use aidb_env::Net;
+use aidb_env::planted;
 
 /// A backlogged link is still checked for lost entries at this interval, in case the backlog never clears.
 const RESEND_TICKS: u64 = 50;
 
-type RaftNode<E> = RawNode<RaftStorage<E>>;
+type RaftNode = RawNode<RaftStorage>;
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Like [`step`](Self::step), but limits the entries that a leader sends in response.
     pub(in crate::raft) fn step_with_backpressure(&mut self, message: Message, net: &dyn Net) -> Result<()> {
         let sender = message.sender();
         let is_heartbeat = message.kind == MessageKind::HeartbeatReply;
         let is_reply = is_heartbeat || message.kind == MessageKind::AppendEntriesReply;
-        planted!(self.node.store().log, "raft_entries_resent_early" => let is_reply = false);
+        planted!("raft_entries_resent_early" => let is_reply = false);
         if !is_reply || message.term != self.node.raft.term || !self.is_leader() {
             return self.step(message);
         }
@@ -71,7 +70,7 @@ impl<E: Env> RaftCore<E> {
 }
 
 /// Delivers a heartbeat reply without sending any entries.
-fn deliver_silently<E: Env>(node: &mut RaftNode<E>, reply: proto::Message) {
+fn deliver_silently(node: &mut RaftNode, reply: proto::Message) {
     let follower = reply.from;
     let Some(progress) = node.raft.mut_prs().get_mut(follower) else { return };
     // raft-rs sends nothing to a follower in the snapshot state, but still counts its reply.
@@ -84,7 +83,7 @@ fn deliver_silently<E: Env>(node: &mut RaftNode<E>, reply: proto::Message) {
 }
 
 /// Asks whether `follower` has everything that was sent. Returns false if the log has dropped those entries.
-fn send_empty_append<E: Env>(node: &mut RaftNode<E>, follower: u64) -> bool {
+fn send_empty_append(node: &mut RaftNode, follower: u64) -> bool {
     let raft = &mut node.raft;
     let Some(index) = raft.prs().get(follower).map(|progress| progress.next_idx - 1) else { return false };
     let Ok(log_term @ 1..) = raft.raft_log.term(index) else { return false };
@@ -98,27 +97,27 @@ fn send_empty_append<E: Env>(node: &mut RaftNode<E>, follower: u64) -> bool {
 }
 
 /// Sets how many messages may be in flight once `acknowledgement` has been delivered.
-fn resize_window<E: Env>(node: &mut RaftNode<E>, acknowledgement: &proto::Message, is_backlogged: &dyn Fn() -> bool) {
+fn resize_window(node: &mut RaftNode, acknowledgement: &proto::Message, is_backlogged: &dyn Fn() -> bool) {
     let Some(progress) = node.raft.prs().get(acknowledgement.from) else { return };
     let entries = node.store().log.entries();
     let first_missing = progress.matched.max(acknowledgement.index).saturating_add(1);
     let missing_bytes = entries.span_from(first_missing);
-    let is_far_behind = knobs::UNACKNOWLEDGED_BYTES_MAX.is_exceeded(&CurrentEnv, missing_bytes)
-        || knobs::MESSAGE_BYTES_MAX.is_exceeded(&CurrentEnv, missing_bytes)
+    let is_far_behind = knobs::UNACKNOWLEDGED_BYTES_MAX.is_exceeded(missing_bytes)
+        || knobs::MESSAGE_BYTES_MAX.is_exceeded(missing_bytes)
             && entries.span_from(progress.next_idx.max(first_missing)) > 0;
 
     let messages_max = if !is_far_behind {
-        knobs::MESSAGES_IN_FLIGHT_MAX.get(&CurrentEnv)
+        knobs::MESSAGES_IN_FLIGHT_MAX.get()
     } else if is_backlogged() {
         1
     } else {
-        knobs::MESSAGES_IN_FLIGHT_MAX.cap(&CurrentEnv, progress.ins.count() + 1)
+        knobs::MESSAGES_IN_FLIGHT_MAX.cap(progress.ins.count() + 1)
     };
     node.raft.adjust_max_inflight_msgs(acknowledgement.from, messages_max);
 }
 
 /// Starts replicating if a probe `is_confirmed`. Otherwise empties the large probes after the first `queued` messages.
-fn continue_probing<E: Env>(node: &mut RaftNode<E>, follower: u64, is_confirmed: bool, queued: usize) {
+fn continue_probing(node: &mut RaftNode, follower: u64, is_confirmed: bool, queued: usize) {
     let progress = node.raft.mut_prs().get_mut(follower);
     let Some(progress) = progress.filter(|progress| progress.state == ProgressState::Probe) else { return };
     if is_confirmed && progress.pending_request_snapshot == 0 {
@@ -128,7 +127,7 @@ fn continue_probing<E: Env>(node: &mut RaftNode<E>, follower: u64, is_confirmed:
     }
 
     for probe in node.raft.msgs[queued..].iter_mut().filter(|message| message.to == follower) {
-        if knobs::PROBE_BYTES_MAX.is_exceeded(&CurrentEnv, probe.entries.iter().map(|entry| entry.data.len()).sum()) {
+        if knobs::PROBE_BYTES_MAX.is_exceeded(probe.entries.iter().map(|entry| entry.data.len()).sum()) {
             probe.take_entries();
         }
     }

@@ -8,10 +8,9 @@ use crate::raft::convert::{are_same, change_to_proto, entry_to_proto};
 use crate::raft::members::{MemberChange, Members};
 use crate::raft::types::{Entry, ReplicaId};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Returns whether the membership has ever changed, or the log holds a pending change.
     pub(super) fn has_changed_members(&self) -> bool {
         self.members().changed_at() > 0 || self.node.store().log.entries().next_change(0).is_some()
@@ -27,7 +26,7 @@ impl<E: Env> RaftCore<E> {
         };
 
         let is_known = self.is_majority(self.others().filter(has_committed));
-        planted!(self.node.store().log, "raft_change_before_known" => let is_known = true);
+        planted!("raft_change_before_known" => let is_known = true);
         is_known && !raft.has_pending_conf()
     }
 

@@ -24,10 +24,8 @@ use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ReadState, Ready};
 use aidb_engine::base::coding::get_u64;
-use aidb_engine::env::Env;
-use aidb_engine::env::knob::CurrentEnv;
 use aidb_engine::log::Lsn;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// A raft-rs `Ready` whose frame is not durable yet.
 pub(in crate::raft) struct PendingReady {
@@ -49,7 +47,7 @@ pub(in crate::raft) struct Committed {
     pub(in crate::raft) read_indexes: Vec<(u64, u64)>,
 }
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Returns whether [`begin`](Self::begin) has any work to do.
     pub(in crate::raft) fn has_work(&self) -> bool {
         if !self.has_begun() {
@@ -83,12 +81,12 @@ impl<E: Env> RaftCore<E> {
         }
 
         let hard_state = self.take_hard_state_to_sync(current, has_voted, &entries);
-        planted!(self.node.store().log, "raft_vote_not_logged" => let hard_state =
+        planted!("raft_vote_not_logged" => let hard_state =
             hard_state.map(|hard| HardState { vote: 0, ..hard }));
 
         // All other messages wait for the frame, unless this group needs no sync.
         let may_send = hard_state.is_none() && !ready.must_sync();
-        planted!(self.node.store().log, "raft_vote_before_sync" => let may_send = may_send || hard_state.is_some());
+        planted!("raft_vote_before_sync" => let may_send = may_send || hard_state.is_some());
         if may_send {
             for message in ready.take_persisted_messages() {
                 self.send(message, send);
@@ -128,7 +126,7 @@ impl<E: Env> RaftCore<E> {
     /// acknowledge a later change.
     fn commits_membership_change(&self, committed: u64, entries: &[Entry]) -> bool {
         let log = &self.node.store().log;
-        planted!(log, "raft_member_commit_not_synced" => return false);
+        planted!("raft_member_commit_not_synced" => return false);
 
         let logged_change = log.entries().next_change(log.hard_state().commit);
         logged_change.is_some_and(|index| index <= committed)
@@ -193,7 +191,7 @@ impl<E: Env> RaftCore<E> {
         }
         committed.extend(advanced.take_committed_entries());
         let is_cut_short = committed.last().is_some_and(|last| last.index < self.node.raft.raft_log.committed);
-        knobs::COMMITTED_BYTES_MAX.record(&CurrentEnv, is_cut_short);
+        knobs::COMMITTED_BYTES_MAX.record(is_cut_short);
 
         if self.is_paused() {
             // raft-rs restarts when the pause ends, and returns these entries again.
@@ -220,7 +218,7 @@ impl<E: Env> RaftCore<E> {
         );
 
         let change = log.entries().next_change(log.hard_state().commit);
-        planted!(log, "raft_member_commit_not_synced" => let change = None);
+        planted!("raft_member_commit_not_synced" => let change = None);
         let count = match change {
             Some(change) => self.committed.partition_point(|entry| entry.mark.index < change),
             None => self.committed.len(),

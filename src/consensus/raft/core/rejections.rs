@@ -12,9 +12,8 @@ use super::RaftCore;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Message;
 use ::raft::ProgressState;
-use aidb_engine::env::Env;
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Raises a rejection's hint to the sender's match index. Returns `None` if the sender has since acknowledged the
     /// entry that it rejects.
     pub(super) fn bound_rejection(&self, rejection: Message) -> Option<Message> {

@@ -29,8 +29,7 @@ use crate::raft::types::{EntryId, Generation, ReplicaId};
 use crate::raft::wire::format::{Condition, Fitness, Message, MessageKind, decode_members, encode_members};
 use aidb_engine::base::Result;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::cmp::Reverse;
 
 /// After this many ticks, a leader that has sent no heartbeat is assumed dead.
@@ -84,7 +83,7 @@ struct LeaderStatus {
     is_contested: bool,
 }
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     pub(in crate::raft) fn fitness(&self) -> Fitness {
         if self.lacks_data() { Fitness::Empty } else { self.repair.fitness }
     }
@@ -337,7 +336,7 @@ impl<E: Env> RaftCore<E> {
         // The seed data exists on only one disk, so no write may commit until it has been replicated.
         let awaits_seed_data = self.lacks_data() && self.next_base().term == BASE.term;
         let is_logging = !awaits_seed_data;
-        planted!(self.log(), "repair_stops_logging" => let is_logging = is_logging && self.repair.requested_in != Some(self.node.raft.term));
+        planted!("repair_stops_logging" => let is_logging = is_logging && self.repair.requested_in != Some(self.node.raft.term));
         if !is_logging {
             // raft-rs rejects the request if there is no leader or one is already pending. The next tick retries.
             let _ = self.node.request_snapshot();
@@ -478,7 +477,7 @@ impl<E: Env> RaftCore<E> {
     /// Starts an election if this empty replica's log is preventing another candidate from winning.
     pub(in crate::raft) fn relay_entries(&mut self) -> Result<()> {
         let Some((applied, members)) = self.repair.candidate.take() else { return Ok(()) };
-        planted!(self.log(), "repair_keeps_last_entries" => return Ok(()));
+        planted!("repair_keeps_last_entries" => return Ok(()));
 
         let (leader, _) = self.leader();
         let has_active_leader = leader.is_some() && self.node.raft.election_elapsed < ELECTION_TICKS;

@@ -13,11 +13,9 @@ use super::RaftCore;
 use crate::raft::knobs;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind};
-use aidb_engine::env::Env;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::planted;
+use aidb_env::planted;
 
-impl<E: Env> RaftCore<E> {
+impl RaftCore {
     /// Returns the slowest peer's match index, unless this is a follower that should leave that peer to the leader.
     /// `log_bytes` is the size of the shared log, and `is_full` says whether the node has no space for more entries.
     pub(in crate::raft) fn match_index_to_retain(&mut self, log_bytes: u64, is_full: bool) -> Option<u64> {
@@ -28,7 +26,7 @@ impl<E: Env> RaftCore<E> {
 
         // Index 0 means that the peer's position is not known yet.
         let needs_snapshot = (1..self.log().entries().base().index).contains(&matched);
-        let has_room = !knobs::FOLLOWER_LOG_BYTES_MAX.is_exceeded(&CurrentEnv, log_bytes) && !is_full;
+        let has_room = !knobs::FOLLOWER_LOG_BYTES_MAX.is_exceeded(log_bytes) && !is_full;
         (has_room && !needs_snapshot).then_some(matched)
     }
 
@@ -36,7 +34,7 @@ impl<E: Env> RaftCore<E> {
     /// replica, or if the leader is too old to report the index.
     pub(super) fn match_index_min(&self) -> Option<u64> {
         if !self.is_leader() {
-            planted!(self.node.store().log, "repair_follower_truncates" => return None);
+            planted!("repair_follower_truncates" => return None);
             return self.reported_match_min;
         }
 

@@ -9,13 +9,11 @@ use crate::raft::types::{EntryId, HardState, ReplicaId};
 use ::raft::eraftpb as proto;
 use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
-use aidb_engine::env::knob::CurrentEnv;
 use std::cell::OnceCell;
 
 /// The raft-rs storage adapter for a group's log.
-pub(super) struct RaftStorage<E: Env> {
-    pub(super) log: GroupLog<E>,
+pub(super) struct RaftStorage {
+    pub(super) log: GroupLog,
     /// The members as of `applied`.
     pub(super) members: Members,
     pub(super) applied: u64,
@@ -25,8 +23,8 @@ pub(super) struct RaftStorage<E: Env> {
     pub(super) failure: OnceCell<Error>,
 }
 
-impl<E: Env> RaftStorage<E> {
-    pub(super) fn new(log: GroupLog<E>, members: Members, applied: u64, lacks_data: bool) -> RaftStorage<E> {
+impl RaftStorage {
+    pub(super) fn new(log: GroupLog, members: Members, applied: u64, lacks_data: bool) -> RaftStorage {
         RaftStorage { log, members, applied, lacks_data, failure: OnceCell::new() }
     }
 
@@ -42,7 +40,7 @@ impl<E: Env> RaftStorage<E> {
     }
 
     /// Creates a raft-rs node on top of this storage.
-    pub(super) fn start(self, replica: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
+    pub(super) fn start(self, replica: ReplicaId) -> Result<RawNode<RaftStorage>> {
         let config = Config {
             id: replica.0,
             applied: self.applied,
@@ -50,9 +48,9 @@ impl<E: Env> RaftStorage<E> {
             election_tick: ELECTION_TICKS,
             pre_vote: true,
             check_quorum: true,
-            max_size_per_msg: knobs::MESSAGE_BYTES_MAX.get(&CurrentEnv),
-            max_inflight_msgs: knobs::MESSAGES_IN_FLIGHT_MAX.get(&CurrentEnv),
-            max_committed_size_per_ready: knobs::COMMITTED_BYTES_MAX.get(&CurrentEnv),
+            max_size_per_msg: knobs::MESSAGE_BYTES_MAX.get(),
+            max_inflight_msgs: knobs::MESSAGES_IN_FLIGHT_MAX.get(),
+            max_committed_size_per_ready: knobs::COMMITTED_BYTES_MAX.get(),
             // Followers learn the commit index with the next entries or heartbeat, which halves the number of messages.
             skip_bcast_commit: true,
             ..Config::default()
@@ -63,7 +61,7 @@ impl<E: Env> RaftStorage<E> {
     }
 }
 
-impl<E: Env> Storage for RaftStorage<E> {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
         let HardState { term, vote, commit } = self.log.hard_state();
         // Applied entries are committed even if the durable commit index lags, and raft-rs panics if it is below the

@@ -10,6 +10,7 @@ use ::bytes::Bytes;
 use ::raft::Config;
 use ::raft::eraftpb::MessageType;
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::testing::plant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -20,29 +21,29 @@ fn replica() -> ReplicaConfig {
 
 /// A single replica and its log. The test plays the part of its peers.
 struct TestNode {
-    log: NodeLog<TestEnv>,
-    core: RaftCore<TestEnv>,
+    log: NodeLog,
+    core: RaftCore,
 }
 
 impl std::ops::Deref for TestNode {
-    type Target = RaftCore<TestEnv>;
+    type Target = RaftCore;
 
-    fn deref(&self) -> &RaftCore<TestEnv> {
+    fn deref(&self) -> &RaftCore {
         &self.core
     }
 }
 
 impl std::ops::DerefMut for TestNode {
-    fn deref_mut(&mut self) -> &mut RaftCore<TestEnv> {
+    fn deref_mut(&mut self) -> &mut RaftCore {
         &mut self.core
     }
 }
 
-fn log(entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) {
-    log_in(&TestEnv::below(), entries)
+fn log(entries: u64) -> (NodeLog, GroupLog) {
+    log_in(&TestEnv::default(), entries)
 }
 
-fn log_in(env: &TestEnv, entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) {
+fn log_in(env: &TestEnv, entries: u64) -> (NodeLog, GroupLog) {
     let log_config = LogConfig { replica: ReplicaId(1), joins: false, groups: 1, later: 0, workers: 1, bytes_max: 0 };
     let (log, mut groups) = NodeLog::open(env, Path::new("raft"), log_config).unwrap();
     let entry = |index| Entry { mark: EntryId { index, term: 1 }, data: Bytes::new() };
@@ -151,7 +152,7 @@ fn a_node_that_lost_entries_reports_damage() {
 #[expect(clippy::disallowed_types, reason = "the channel never blocks")]
 fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
     struct Backlogged(std::sync::mpsc::Sender<&'static str>);
-    impl aidb_engine::env::Net for Backlogged {
+    impl aidb_env::Net for Backlogged {
         fn send(&self, _: NodeId, _: Bytes) {
             self.0.send("entries").unwrap();
         }
@@ -184,7 +185,7 @@ fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
 #[test]
 fn a_lagging_followers_window_grows_only_while_its_link_keeps_up() {
     struct Link(bool);
-    impl aidb_engine::env::Net for Link {
+    impl aidb_env::Net for Link {
         fn send(&self, _: NodeId, _: Bytes) {}
         fn is_backlogged(&self, _: NodeId) -> bool {
             self.0
@@ -396,10 +397,8 @@ fn membership_change_waits_for_durable_commit_index() {
 #[test]
 fn a_follower_logs_that_a_change_is_committed() {
     let logged_commit = |bug: Option<&'static str>| {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
 
         let (log, group) = log_in(&env, 0);
         let mut node = TestNode { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
@@ -418,10 +417,8 @@ fn a_follower_logs_that_a_change_is_committed() {
 #[test]
 fn the_next_change_waits_until_a_majority_knows_the_last_one() {
     let may_change = |bug: Option<&'static str>| {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
         let members = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 4);
         RaftCore::new(log_in(&env, 3).1, ReplicaConfig { members, ..replica() }, 4, 7).unwrap().is_change_known()
     };
@@ -465,10 +462,8 @@ fn a_change_that_no_leader_appends_is_an_error() {
 
 /// Returns a replica that joins a group.
 fn joiner(bug: Option<&'static str>) -> TestNode {
-    let env = TestEnv::below();
-    if let Some(bug) = bug {
-        env.plant(bug);
-    }
+    let env = TestEnv::default();
+    plant(bug.unwrap_or_default());
     let log_config = LogConfig { replica: ReplicaId(4), joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
     let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
     let replica = ReplicaConfig { replica: ReplicaId(4), nodes: 0, members: Members::default(), preferred: NodeId(0) };
@@ -503,11 +498,9 @@ fn joining_replica_requires_snapshot_that_includes_it() {
 #[test]
 fn replica_votes_after_crash_following_first_snapshot() {
     for (bug, votes) in [(None, true), (Some("raft_restored_replica_abstains"), false)] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let replica = ReplicaId(4);
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        plant(bug.unwrap_or_default());
 
         let log_config = LogConfig { replica, joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
         let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();

@@ -11,8 +11,7 @@
 //! **Tripped by** `raft_old_proof_counts`.
 
 use crate::raft::machine::{Confirmation, LeaderTerm, OnConfirmed};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// A group's outstanding confirmation requests.
 #[derive(Default)]
@@ -67,8 +66,8 @@ impl ConfirmationQueue {
 
     /// Records that a majority has confirmed the read index with this `context`. Its requests now wait for the entry at
     /// `index`.
-    pub(super) fn record_read_index(&mut self, env: &impl Env, context: u64, index: u64) {
-        planted!(env, "raft_old_proof_counts" => for pending in &mut self.in_flight {
+    pub(super) fn record_read_index(&mut self, context: u64, index: u64) {
+        planted!("raft_old_proof_counts" => for pending in &mut self.in_flight {
             pending.read_context = pending.read_context.map(|awaited| awaited.min(context));
         });
 

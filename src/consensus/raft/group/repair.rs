@@ -6,7 +6,7 @@ use crate::raft::log::BASE;
 use crate::raft::types::{EntryId, ReplicaId};
 use crate::raft::wire::format::{Fitness, Message, MessageKind};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, NodeId};
+use aidb_env::{NodeId, hooks};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 
 /// The next step for a corrupt or empty replica.
@@ -39,7 +39,7 @@ impl RepairFlags {
     }
 }
 
-impl<E: Env> GroupDriver<E> {
+impl GroupDriver {
     /// Advances the repair by one step. Must be called on every tick, before any message is handled.
     ///
     /// # Errors
@@ -64,11 +64,11 @@ impl<E: Env> GroupDriver<E> {
         {
             let members = self.members_of(generation)?;
             self.core.replace_data(offer, generation, members)?;
-            self.group.env.reached("raft.repaired");
+            hooks::reached("raft.repaired");
         } else if may_discard && order == RepairOrder::Discard as u8 {
             self.group.repair.lacks_data.store(true, Relaxed);
             self.core.discard_data(self.group.machine.new_life())?;
-            self.group.env.reached("raft.damage_discarded");
+            hooks::reached("raft.damage_discarded");
         } else {
             let wants_snapshot = needs_resync && order == RepairOrder::Copy as u8;
             let has_restarted = self.core.ask_for_snapshot(wants_snapshot)?;

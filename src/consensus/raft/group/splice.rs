@@ -21,7 +21,6 @@ use super::repair::RepairOrder;
 use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, ReplicaId};
 use crate::raft::wire::format::Fitness;
-use aidb_engine::env::Env;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Number of ticks allowed for replicas to learn each other's conditions.
@@ -51,7 +50,7 @@ pub(super) struct Splice {
     failures: u32,
 }
 
-impl<E: Env> GroupDriver<E> {
+impl GroupDriver {
     /// Returns whether `entry` is an anchor, at which this replica must snapshot its data.
     pub(super) fn is_anchor(&self, entry: &Entry) -> bool {
         if !entry.data.is_empty() || !self.core.fitness().has_damaged_data() {

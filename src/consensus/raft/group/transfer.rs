@@ -15,9 +15,8 @@ use crate::raft::knobs;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Fitness;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{NodeId, hooks};
 use std::sync::atomic::Ordering;
 
 /// Maximum number of ticks for which the preferred leader must be reachable before a transfer.
@@ -44,7 +43,7 @@ pub(super) struct TransferDelay {
 
 impl Default for TransferDelay {
     fn default() -> TransferDelay {
-        TransferDelay { elapsed_ticks: 0, needed_ticks: knobs::TRANSFER_DELAY_TICKS_MIN.get(&CurrentEnv) }
+        TransferDelay { elapsed_ticks: 0, needed_ticks: knobs::TRANSFER_DELAY_TICKS_MIN.get() }
     }
 }
 
@@ -52,7 +51,7 @@ impl TransferDelay {
     /// Advances by one tick, and returns whether the delay has elapsed.
     fn tick(&mut self) -> bool {
         self.elapsed_ticks += 1;
-        knobs::TRANSFER_DELAY_TICKS_MIN.record(&CurrentEnv, self.elapsed_ticks >= self.needed_ticks)
+        knobs::TRANSFER_DELAY_TICKS_MIN.record(self.elapsed_ticks >= self.needed_ticks)
     }
 
     fn restart(&mut self) {
@@ -62,7 +61,7 @@ impl TransferDelay {
     /// Shortens the delay by one tick, so that transfers long ago do not hold up the next one.
     fn relax(&mut self) {
         self.restart();
-        self.needed_ticks = (self.needed_ticks - 1).max(knobs::TRANSFER_DELAY_TICKS_MIN.get(&CurrentEnv));
+        self.needed_ticks = (self.needed_ticks - 1).max(knobs::TRANSFER_DELAY_TICKS_MIN.get());
     }
 
     fn restart_doubled(&mut self) {
@@ -71,7 +70,7 @@ impl TransferDelay {
     }
 }
 
-impl<E: Env> GroupDriver<E> {
+impl GroupDriver {
     /// Sets the preferred leader, and resets the transfer backoff if it changed.
     pub(in crate::raft) fn prefer(&mut self, node: NodeId) {
         if self.preferred != node {
@@ -110,7 +109,7 @@ impl<E: Env> GroupDriver<E> {
         let is_full = self.group.is_full.load(Ordering::Relaxed);
         let is_voter = core.members().votes(core.own());
         let has_fitter = best.is_some_and(|best| core.condition_of(best).fitness < core.fitness());
-        planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
+        planted!("repair_unfit_leader_stays" => let has_fitter = false);
         if is_stopping || is_unwanted || is_full || core.needs_later_term() || !is_voter || has_fitter {
             return best;
         }
@@ -150,7 +149,7 @@ impl<E: Env> GroupDriver<E> {
             self.transfer_delay.restart();
             return None;
         };
-        self.group.env.observe(&(self.group.id, preferred));
+        hooks::observe(&(self.group.id, preferred));
         let is_due = self.transfer_delay.tick();
         (is_due && keeps_up(preferred)).then_some(preferred)
     }
@@ -185,7 +184,7 @@ impl<E: Env> GroupDriver<E> {
         let has_failed = if transfer.is_handed_over {
             !self.core.is_transferring()
         } else {
-            knobs::DRAIN_TICKS_MAX.is_exceeded(&CurrentEnv, transfer.ticks)
+            knobs::DRAIN_TICKS_MAX.is_exceeded(transfer.ticks)
         };
 
         // If the leader stepped down in this iteration, keep blocking requests until `publish_state` has published

@@ -9,9 +9,7 @@
 use super::GroupDriver;
 use crate::raft::knobs;
 use crate::raft::wire::format::Fitness;
-use aidb_engine::env::Env;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of entries retained for standbys, because each takes 24 bytes of memory.
@@ -25,7 +23,7 @@ pub(in crate::raft) struct Truncation {
     pub(in crate::raft) wants_flush: bool,
 }
 
-impl<E: Env> GroupDriver<E> {
+impl GroupDriver {
     /// Resends unanswered snapshot offers, and stops retaining entries for followers that have timed out or caught up.
     pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
         let core = &mut self.core;
@@ -64,7 +62,7 @@ impl<E: Env> GroupDriver<E> {
         self.core.log().fit_memory(applied, |held_bytes| machine.share_memory(held_bytes));
 
         let durable = machine.durable();
-        planted!(self.group.env, "raft_cut_to_applied" => let durable = self.core.applied_to());
+        planted!("raft_cut_to_applied" => let durable = self.core.applied_to());
 
         // The log itself may be what filled the disk, with entries for data that has since been deleted.
         let is_low_on_space = self.low_space_ticks > 0 || self.core.log().is_damaged();
@@ -137,6 +135,6 @@ impl<E: Env> GroupDriver<E> {
 
 /// Returns whether a log of `log_bytes` may grow further for the sake of a follower.
 fn may_retain(log_bytes: u64, log_bytes_max: u64) -> bool {
-    let factor = knobs::SNAPSHOT_RETENTION_FACTOR.get(&CurrentEnv);
-    !knobs::SNAPSHOT_RETENTION_FACTOR.record(&CurrentEnv, log_bytes > log_bytes_max * factor)
+    let factor = knobs::SNAPSHOT_RETENTION_FACTOR.get();
+    !knobs::SNAPSHOT_RETENTION_FACTOR.record(log_bytes > log_bytes_max * factor)
 }

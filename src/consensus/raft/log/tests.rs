@@ -3,6 +3,7 @@
 use super::*;
 use aidb_engine::base::test_scale::scaled;
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::testing::plant;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -12,14 +13,14 @@ fn entry(index: u64, term: u64) -> Entry {
 
 /// An open node log that dereferences to its first group.
 struct TestLog {
-    node: NodeLog<TestEnv>,
-    groups: Vec<GroupLog<TestEnv>>,
+    node: NodeLog,
+    groups: Vec<GroupLog>,
 }
 
 impl std::ops::Deref for TestLog {
-    type Target = GroupLog<TestEnv>;
+    type Target = GroupLog;
 
-    fn deref(&self) -> &GroupLog<TestEnv> {
+    fn deref(&self) -> &GroupLog {
         &self.groups[0]
     }
 }
@@ -76,7 +77,7 @@ impl TestLog {
 
 #[test]
 fn a_damaged_entry_is_not_read() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let mut log = open(&env, 2).unwrap();
     log.save(None, &(2..20).map(|index| entry(index, 2)).collect::<Vec<_>>());
     env.damage(&log.log.segments()[0].path, |bytes| {
@@ -89,7 +90,7 @@ fn a_damaged_entry_is_not_read() {
 #[test]
 fn a_frame_with_decreasing_terms_is_corrupt() {
     for falling in [&[entry(3, 4)][..], &[entry(3, 6), entry(4, 5)]] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let mut log = open(&env, 2).unwrap();
         log.save(None, &[entry(2, 5)]);
 
@@ -103,7 +104,7 @@ fn a_frame_with_decreasing_terms_is_corrupt() {
 
 #[test]
 fn saved_entries_survive_a_power_loss() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let mut log = open(&env, 2).unwrap();
     assert_eq!((log.hard_state().term, log.entries().last()), (1, BASE));
     let entries: Vec<_> = (2..40).map(|index| entry(index, 2)).collect();
@@ -139,7 +140,7 @@ fn saved_entries_survive_a_power_loss() {
 
 #[test]
 fn encrypted_log_requires_its_key() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let entries: Vec<_> = (2..40).map(|index| entry(index, 2)).collect();
     // Encryption is only enabled on the second open.
@@ -162,7 +163,7 @@ fn encrypted_log_requires_its_key() {
 
 #[test]
 fn truncated_log_reopens() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let mut log = open(&env, 1).unwrap();
     let state = HardState { term: 3, vote: 2, commit: 1 };
     log.save(Some(state), &[]);
@@ -178,7 +179,7 @@ fn truncated_log_reopens() {
                 let base = log.entries().base();
                 let last = log.entries().last();
                 assert_eq!((copy.hard_state(), copy.entries().base(), copy.entries().last()), (state, base, last));
-                let read = |log: &GroupLog<TestEnv>| log.read(base.index + 1, last.index + 1, u64::MAX).unwrap();
+                let read = |log: &GroupLog| log.read(base.index + 1, last.index + 1, u64::MAX).unwrap();
                 assert_eq!(read(copy), read(log));
             }
         }
@@ -190,7 +191,7 @@ fn truncated_log_reopens() {
 
 #[test]
 fn empty_entry_is_located_inside_its_frame() {
-    let mut log = open(&TestEnv::below(), 1).unwrap();
+    let mut log = open(&TestEnv::default(), 1).unwrap();
     for bytes in 0..8 {
         let last = log.entries().last();
         let mut frame = Vec::new();
@@ -208,10 +209,8 @@ fn empty_entry_is_located_inside_its_frame() {
 fn segments_are_deleted_once_the_new_base_is_durable() {
     let bugs = ["raft_rewrite_not_synced", "raft_cut_past_quiet_group"].map(|bug| (Some(bug), false));
     for (bug, opens) in std::iter::once((None, true)).chain(bugs) {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
         let mut log = open(&env, 1).unwrap();
         log.fill(100);
         log.compact(90);
@@ -222,7 +221,7 @@ fn segments_are_deleted_once_the_new_base_is_durable() {
 
 #[test]
 fn snapshot_replaces_all_entries() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let mut log = open(&env, 1).unwrap();
     log.save(Some(HardState { term: 2, vote: 0, commit: 1 }), &[entry(2, 2), entry(3, 2), entry(4, 2)]);
     let base = EntryId { index: 4, term: 3 };
@@ -243,7 +242,7 @@ fn snapshot_replaces_all_entries() {
 
 #[test]
 fn snapshot_replaces_a_longer_log_whose_start_is_deleted() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let mut log = open(&env, 1).unwrap();
     log.fill(100);
     let base = EntryId { index: 3, term: 500 };
@@ -300,7 +299,7 @@ impl TestLog {
 #[test]
 fn snapshot_of_an_earlier_term_replaces_a_longer_log() {
     for (leader_term, is_old_release) in [(3, false), (4, false), (4, true)] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let mut log = open_alone(&env).unwrap();
         log.save(Some(HardState { term: 3, vote: 0, commit: 1 }), &[]);
         log.write_entries(2..=200, 3);
@@ -320,7 +319,7 @@ fn snapshot_of_an_earlier_term_replaces_a_longer_log() {
 #[test]
 fn missing_segments_are_not_mistaken_for_a_snapshot() {
     for (term, commit) in [(3, 5), (3, 100), (4, 100)] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let mut log = open_alone(&env).unwrap();
         log.install(EntryId { index: 5, term: 2 }, 3, false);
         log.write_entries(6..=200, 3);
@@ -381,7 +380,7 @@ proptest! {
 
     #[test]
     fn every_history_reopens_with_the_same_entries(steps in prop::collection::vec((step(), any::<bool>()), 1..10)) {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let mut log = open_alone(&env).unwrap();
         log.save(Some(HardState { term: 4, vote: 0, commit: BASE.index }), &[]);
         let mut written = BTreeSet::new();

@@ -6,8 +6,7 @@ use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
 use aidb_engine::base::{Result, logging};
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_env::{Condvar, Mutex};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -16,9 +15,9 @@ use std::time::Duration;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The background thread's work queue.
-pub(super) struct Background<E: Env> {
-    queue: Mutex<E, BackgroundQueue>,
-    wakeup: Condvar<E>,
+pub(super) struct Background {
+    queue: Mutex<BackgroundQueue>,
+    wakeup: Condvar,
     /// The group whose state machine should flush, 0 for none.
     group_to_flush: AtomicU32,
 }
@@ -29,11 +28,11 @@ struct BackgroundQueue {
     closed: bool,
 }
 
-impl<E: Env> Background<E> {
-    pub(super) fn new() -> Background<E> {
+impl Background {
+    pub(super) fn new() -> Background {
         Background {
-            queue: Mutex::<E, _>::new(BackgroundQueue::default()),
-            wakeup: Condvar::<E>::default(),
+            queue: Mutex::new(BackgroundQueue::default()),
+            wakeup: Condvar::default(),
             group_to_flush: AtomicU32::new(0),
         }
     }
@@ -42,7 +41,7 @@ impl<E: Env> Background<E> {
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>) {
         let mut queue = self.queue.lock();
         let queued = queue.snapshot_messages.len();
-        let free = knobs::SNAPSHOT_MESSAGES_MAX.cap(&CurrentEnv, queued + messages.len()).saturating_sub(queued);
+        let free = knobs::SNAPSHOT_MESSAGES_MAX.cap(queued + messages.len()).saturating_sub(queued);
         queue.snapshot_messages.extend(messages.into_iter().take(free));
         self.wakeup.notify_one();
     }
@@ -72,7 +71,7 @@ impl<E: Env> Background<E> {
     }
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Runs one pass of background work: creates and deletes log segments, and transfers snapshots.
     ///
     /// # Errors

@@ -9,12 +9,12 @@ use crate::raft::snapshot::window::{WINDOW_BYTES, WindowConfig};
 use crate::raft::wire::format::{Message, MessageKind};
 use crate::raft::{Entry, GroupId, LeaderTerm};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, Mono, NodeId};
+use aidb_env::{Mono, NodeId};
 use std::sync::atomic::Ordering;
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Runs `work` between passes of the worker loop. Blocks if the worker is waiting for the disk.
-    fn with_core<T>(&self, group: GroupId, work: impl FnOnce(&mut RaftCore<E>) -> T) -> T {
+    fn with_core<T>(&self, group: GroupId, work: impl FnOnce(&mut RaftCore) -> T) -> T {
         let mut state = self.worker_of(group).state.lock();
         work(&mut state.driver(group).core)
     }

@@ -2,12 +2,11 @@
 
 use super::Node;
 use crate::raft::{Generation, GroupId, RepairOrder};
-use aidb_engine::env::Env;
 use aidb_engine::log::Log;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Returns the age of the oldest round (pass of a worker loop) in progress.
     pub(crate) fn round_age(&self) -> Duration {
         let now = self.env.now();
@@ -71,7 +70,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the shared log, for scrubbing.
-    pub(crate) fn shared_log(&self) -> &Log<E> {
+    pub(crate) fn shared_log(&self) -> &Log {
         &self.log.log
     }
 }

@@ -10,8 +10,7 @@ use crate::raft::members::TargetMembership;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::NodeId;
-use aidb_engine::env::knob::CurrentEnv;
+use aidb_env::NodeId;
 
 /// Input for a worker's next round.
 #[derive(Default)]
@@ -47,7 +46,7 @@ impl Inbox {
                 self.quiet_ticks = 0;
             }
 
-            let is_idle = knobs::IDLE_TICKS.is_reached(&CurrentEnv, self.quiet_ticks);
+            let is_idle = knobs::IDLE_TICKS.is_reached(self.quiet_ticks);
             // A heartbeat with a context is urgent, because a read is waiting for it.
             let is_awaited = !message.context.is_empty();
             if !is_idle || is_awaited {
@@ -82,7 +81,7 @@ mod tests {
     fn plain_heartbeats_do_not_wake_an_idle_worker() {
         let inbox = &mut Inbox::default();
         for tick in 0..30 {
-            assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < knobs::IDLE_TICKS.get(&CurrentEnv));
+            assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < knobs::IDLE_TICKS.get());
         }
         assert!(wakes(inbox, MessageKind::Heartbeat, "a read") && !wakes(inbox, MessageKind::HeartbeatReply, ""));
         assert!(wakes(inbox, MessageKind::AppendEntries, "") && wakes(inbox, MessageKind::HeartbeatReply, ""));

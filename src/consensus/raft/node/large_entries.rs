@@ -9,7 +9,7 @@ use super::{Node, TICK};
 use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::wire::format::Message;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::{Env, Mono};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Assumed minimum disk throughput, in bytes per tick.
@@ -36,7 +36,7 @@ impl LargeEntries {
     }
 
     /// Returns the ticks of silence to announce, while the entries are in flight.
-    fn silent_ticks(&self, env: &impl Env) -> Option<u64> {
+    fn silent_ticks(&self, env: &Env) -> Option<u64> {
         // Most nodes never have a large entry, and need not read the clock.
         let busy_until = self.busy_until.load(Relaxed);
         if busy_until == 0 || env.now().0 >= busy_until {
@@ -46,17 +46,17 @@ impl LargeEntries {
     }
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Warns followers that this leader will be silent during the write, if `bytes` is large enough to need it.
     pub(super) fn announce_if_large(&self, bytes: usize) {
-        if knobs::LARGE_BYTES.is_reached(&self.env, bytes) {
+        if knobs::LARGE_BYTES.is_reached(bytes) {
             self.large_entries.record(bytes, self.env.now());
             self.repeat_announcement();
         }
     }
 
     /// Suspends the timeouts again if a link has finished sending this worker's large entry since the last tick.
-    pub(super) fn renew_suspension(&self, state: &mut WorkerState<E>) {
+    pub(super) fn renew_suspension(&self, state: &mut WorkerState) {
         let finished = state.receiving_large.extract_if(.., |node, _| !self.net.is_backlogged(*node));
         let Some(bytes) = finished.map(|(_, bytes)| bytes).max() else { return };
 
@@ -67,7 +67,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Records the nodes that have not received a large entry by the time this node has written it.
-    pub(super) fn note_slow_receivers(&self, state: &mut WorkerState<E>, bytes: usize) {
+    pub(super) fn note_slow_receivers(&self, state: &mut WorkerState, bytes: usize) {
         let nodes = state.drivers.iter().flat_map(|driver| driver.core.others()).map(|replica| replica.node());
         state.receiving_large.extend(nodes.filter(|node| self.net.is_backlogged(*node)).map(|node| (node, bytes)));
     }

@@ -19,7 +19,7 @@ use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
 use aidb_engine::base::Result;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mono;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Round {
     }
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Runs one worker round. Returns the time at which the next round is due, unless input arrives sooner.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl<E: Env> Node<E> {
         let is_batching = !round.includes_idle_groups() && state.is_batching(now);
         let mut active = active_drivers(&mut state.drivers, round);
         let entry_bytes_max = self.propose(&mut active, round, is_batching)?;
-        if knobs::LARGE_BYTES.is_reached(&self.env, entry_bytes_max) {
+        if knobs::LARGE_BYTES.is_reached(entry_bytes_max) {
             // The other nodes send nothing in any group until they have written the entry.
             active = state.drivers.iter_mut().collect();
             for driver in &mut active {
@@ -104,7 +104,7 @@ impl<E: Env> Node<E> {
 
         // Write, send, apply and answer, until no group has work left.
         while self.persist_and_apply(&mut active, &mut state.pending_frame)? {}
-        if knobs::LARGE_BYTES.is_reached(&self.env, entry_bytes_max) {
+        if knobs::LARGE_BYTES.is_reached(entry_bytes_max) {
             self.note_slow_receivers(state, entry_bytes_max);
         }
         self.renew_replicas(state, input.renewals)?;
@@ -121,7 +121,7 @@ impl<E: Env> Node<E> {
 
     /// Delivers messages to their groups. When disk space or memory is short, messages that carry entries are dropped,
     /// and the sender retransmits them.
-    fn step_messages(&self, state: &mut WorkerState<E>, messages: Vec<(GroupId, Message)>, round: Round) -> Result<()> {
+    fn step_messages(&self, state: &mut WorkerState, messages: Vec<(GroupId, Message)>, round: Round) -> Result<()> {
         let entries = messages.iter().flat_map(|(_, message)| &message.entries);
         let bytes: usize = entries.map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum();
         self.announce_if_large(bytes);
@@ -139,7 +139,7 @@ impl<E: Env> Node<E> {
 
     /// Reserves space for `bytes` bytes of received entries, and reports to the groups whether the disk is full.
     /// Returns whether the worker takes the entries.
-    fn admit_entries(&self, state: &mut WorkerState<E>, bytes: usize) -> Result<bool> {
+    fn admit_entries(&self, state: &mut WorkerState, bytes: usize) -> Result<bool> {
         // Committed entries that cannot be applied block new entries too.
         let apply_error = state.drivers.iter().find_map(|driver| driver.apply_error().cloned());
         let (has_space, shortage) = match apply_error {
@@ -155,11 +155,11 @@ impl<E: Env> Node<E> {
         }
 
         let unapplied_bytes: usize = state.drivers.iter().map(GroupDriver::unapplied_bytes).sum();
-        Ok(has_space && !knobs::UNAPPLIED_BYTES_MAX.is_reached(&self.env, unapplied_bytes))
+        Ok(has_space && !knobs::UNAPPLIED_BYTES_MAX.is_reached(unapplied_bytes))
     }
 
     /// Starts a deferred group. Does nothing on a full disk, because the caller retries.
-    fn begin_group(&self, worker: usize, driver: &mut GroupDriver<E>) -> Result<()> {
+    fn begin_group(&self, worker: usize, driver: &mut GroupDriver) -> Result<()> {
         if driver.core.has_begun() {
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Advances each of the worker's groups by one tick.
-    fn tick(&self, state: &mut WorkerState<E>, round: Round) -> Result<()> {
+    fn tick(&self, state: &mut WorkerState, round: Round) -> Result<()> {
         // Time in which the process was suspended does not count, since it received no messages.
         state.tick_at = round.now.after(TICK);
         self.renew_suspension(state);
@@ -214,7 +214,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Truncates the log up to the entries that are still needed.
-    fn truncate_log(&self, worker: usize, state: &mut WorkerState<E>) -> Result<()> {
+    fn truncate_log(&self, worker: usize, state: &mut WorkerState) -> Result<()> {
         let log_bytes = self.log.bytes();
         let old_keys_end = self.log.old_keys_end();
         let mut indexes = Vec::new();
@@ -233,7 +233,7 @@ impl<E: Env> Node<E> {
 
     /// Updates the groups and proposes their staged writes, unless the worker is still batching. Returns the size of
     /// the largest entry.
-    fn propose(&self, drivers: &mut [&mut GroupDriver<E>], round: Round, is_batching: bool) -> Result<usize> {
+    fn propose(&self, drivers: &mut [&mut GroupDriver], round: Round, is_batching: bool) -> Result<usize> {
         let mut entry_bytes_max = 0;
         let mut shortage = None;
         let mut reserve = |bytes: usize| -> Result<bool> {
@@ -269,11 +269,7 @@ impl<E: Env> Node<E> {
 
     /// Writes the new state of the groups in one frame, and applies committed entries. Returns false if there was
     /// nothing to do, or the disk is full.
-    fn persist_and_apply(
-        &self,
-        drivers: &mut [&mut GroupDriver<E>],
-        pending: &mut Option<PendingFrame>,
-    ) -> Result<bool> {
+    fn persist_and_apply(&self, drivers: &mut [&mut GroupDriver], pending: &mut Option<PendingFrame>) -> Result<bool> {
         debug_assert!(pending.is_none(), "the previous frame must be written first");
 
         let mut outbox = Outbox::new(&*self.net);
@@ -309,7 +305,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Replaces replicas with empty ones. Does nothing while a frame is waiting for space, because the caller retries.
-    fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: SortedMap<GroupId, ReplicaId>) -> Result<()> {
+    fn renew_replicas(&self, state: &mut WorkerState, renewals: SortedMap<GroupId, ReplicaId>) -> Result<()> {
         if state.pending_frame.is_some() {
             return Ok(());
         }
@@ -332,7 +328,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Writes the pending frame, if any. Returns false if the disk is full.
-    fn write_pending_frame(&self, state: &mut WorkerState<E>) -> Result<bool> {
+    fn write_pending_frame(&self, state: &mut WorkerState) -> Result<bool> {
         if state.pending_frame.is_none() {
             return Ok(true);
         }
@@ -342,7 +338,7 @@ impl<E: Env> Node<E> {
 
     /// Syncs the `pending` frame, if there is one, and sends the messages that depend on it. Returns false if the disk
     /// is full; frame and messages then wait until it has space.
-    fn write_frame(&self, pending: &mut Option<PendingFrame>, drivers: &mut [&mut GroupDriver<E>]) -> Result<bool> {
+    fn write_frame(&self, pending: &mut Option<PendingFrame>, drivers: &mut [&mut GroupDriver]) -> Result<bool> {
         let Some(frame) = pending else { return Ok(true) };
         let has_tombstones = !frame.renewed.is_empty();
         let written =
@@ -371,7 +367,7 @@ impl<E: Env> Node<E> {
 }
 
 /// Returns the groups that take part in the rest of a round, in order. The others are unchanged.
-fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&mut GroupDriver<E>> {
+fn active_drivers(drivers: &mut [GroupDriver], round: Round) -> Vec<&mut GroupDriver> {
     let mut active = Vec::new();
     for driver in drivers {
         let has_input = driver.take_has_input();
@@ -383,7 +379,7 @@ fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&
 }
 
 /// Finds a group's driver in `drivers`, which must be sorted by group ID.
-fn find_driver<'a, E: Env>(drivers: &'a mut [&mut GroupDriver<E>], group: GroupId) -> &'a mut GroupDriver<E> {
+fn find_driver<'a>(drivers: &'a mut [&mut GroupDriver], group: GroupId) -> &'a mut GroupDriver {
     let at = drivers.binary_search_by_key(&group, |driver| driver.group.id).expect("the group is part of this round");
     &mut *drivers[at]
 }

@@ -8,8 +8,7 @@ use crate::raft::group::GroupDriver;
 use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
-use aidb_engine::env::knob::CurrentEnv;
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mono, Mutex, NodeId, Underway};
+use aidb_env::{Condvar, Env, Mono, Mutex, NodeId, Underway};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -19,19 +18,19 @@ use std::time::Duration;
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// A set of groups that are processed in the same rounds.
-pub(super) struct Worker<E: Env> {
-    pub(super) inbox: Mutex<E, Inbox>,
+pub(super) struct Worker {
+    pub(super) inbox: Mutex<Inbox>,
     /// Wakes the worker thread when input arrives.
-    pub(super) called: Condvar<E>,
+    pub(super) called: Condvar,
     /// Locked for the duration of each round.
-    pub(super) state: Mutex<E, WorkerState<E>>,
+    pub(super) state: Mutex<WorkerState>,
     pub(super) round: Underway,
 }
 
 /// Worker state that persists between rounds.
-pub(super) struct WorkerState<E: Env> {
+pub(super) struct WorkerState {
     /// Every n-th group of the node, in order, where n is `worker_count`.
-    pub(super) drivers: Vec<GroupDriver<E>>,
+    pub(super) drivers: Vec<GroupDriver>,
     worker_count: usize,
     /// The last round's frame, if it could not be written because the disk is full.
     pub(super) pending_frame: Option<PendingFrame>,
@@ -52,8 +51,8 @@ pub(super) struct PendingFrame {
     pub(super) renewed: Vec<GroupId>,
 }
 
-impl<E: Env> Worker<E> {
-    pub(super) fn new(drivers: Vec<GroupDriver<E>>, worker_count: usize, now: Mono) -> Worker<E> {
+impl Worker {
+    pub(super) fn new(drivers: Vec<GroupDriver>, worker_count: usize, now: Mono) -> Worker {
         let state = WorkerState {
             drivers,
             worker_count,
@@ -66,7 +65,7 @@ impl<E: Env> Worker<E> {
         Worker {
             inbox: Default::default(),
             called: Default::default(),
-            state: Mutex::<E, _>::new(state),
+            state: Mutex::new(state),
             round: Underway::default(),
         }
     }
@@ -74,7 +73,7 @@ impl<E: Env> Worker<E> {
     /// Queues the messages from a packet of size `bytes`. Drops them if the inbox is full, since Raft retransmits.
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>, bytes: usize) {
         let mut inbox = self.inbox.lock();
-        if messages.is_empty() || knobs::INBOX_BYTES_MAX.is_reached(&CurrentEnv, inbox.bytes) {
+        if messages.is_empty() || knobs::INBOX_BYTES_MAX.is_reached(inbox.bytes) {
             return;
         }
 
@@ -90,7 +89,7 @@ impl<E: Env> Worker<E> {
     }
 
     /// Blocks until the next round is `due`, or input needs one sooner. Breaks if the node is closed.
-    pub(super) fn wait(&self, env: &E, due: Mono) -> ControlFlow<()> {
+    pub(super) fn wait(&self, env: &Env, due: Mono) -> ControlFlow<()> {
         // Rounds do not consume input while a frame is waiting for disk space.
         let awaits_space = self.state.lock().pending_frame.is_some();
 
@@ -109,9 +108,9 @@ impl<E: Env> Worker<E> {
     }
 }
 
-impl<E: Env> WorkerState<E> {
+impl WorkerState {
     /// Returns the driver for `group`, which must belong to this worker.
-    pub(super) fn driver(&mut self, group: GroupId) -> &mut GroupDriver<E> {
+    pub(super) fn driver(&mut self, group: GroupId) -> &mut GroupDriver {
         let driver = &mut self.drivers[group.index() / self.worker_count];
         debug_assert_eq!(driver.group.id, group, "a group belongs to one worker");
         driver

@@ -18,7 +18,7 @@ use crate::raft::knobs;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind};
 use ::bytes::Bytes;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::{Mono, hooks};
 
 /// After this many retry intervals of silence, either end gives up an orphan.
 const SILENT_RETRIES_MAX: u32 = 3;
@@ -31,7 +31,7 @@ impl IncomingSnapshot {
     }
 }
 
-impl<E: Env> Snapshots<E> {
+impl Snapshots {
     /// Turns all offers into orphans when the node loses its leadership.
     pub(in crate::raft) fn orphan(&self) {
         for outgoing in self.outgoing.lock().values_mut() {
@@ -47,7 +47,7 @@ impl<E: Env> Snapshots<E> {
 
     /// Returns whether the other end of a transfer that was last heard from at `contact` is still there.
     pub(super) fn is_recent(&self, contact: Mono) -> bool {
-        self.env.now().since(contact) < SILENT_RETRIES_MAX * knobs::SNAPSHOT_RETRY_INTERVAL.get(&self.env)
+        self.env.now().since(contact) < SILENT_RETRIES_MAX * knobs::SNAPSHOT_RETRY_INTERVAL.get()
     }
 
     /// Declines a later leader's `offer` if the `current` transfer will do. Returns whether the offer can be ignored.
@@ -62,7 +62,7 @@ impl<E: Env> Snapshots<E> {
             return false;
         }
 
-        self.env.reached("raft.snapshot_resumed");
+        hooks::reached("raft.snapshot_resumed");
         current.adopted_by = Some(offer.clone());
         let declined = reply(offer, MessageKind::FetchSnapshot, Bytes::new(), Bytes::new());
         self.send_urgent(&Message { refuses: true, refusal_hint: current.offer.index, ..declined });

@@ -14,8 +14,8 @@ use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Message;
 use ::bytes::Bytes;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{NodeId, hooks};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ struct RelayedRequest {
     refused_by: BTreeSet<ReplicaId>,
 }
 
-impl<E: Env> Snapshots<E> {
+impl Snapshots {
     /// Snapshots the current data, which must have been applied exactly up to `index`.
     pub(in crate::raft) fn hold_anchor(&self, index: u64) {
         let anchored =
@@ -69,7 +69,7 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn ask_holders(&self, request: &Message) {
         let mut anchored = self.anchored.lock();
         let Some(anchored) = anchored.as_mut().filter(|anchored| anchored.index == request.index) else { return };
-        planted!(self.env, "repair_skips_unreadable_range" => return self.send(&chunk_for(request, Bytes::new())));
+        planted!("repair_skips_unreadable_range" => return self.send(&chunk_for(request, Bytes::new())));
 
         // On a retry, remember which holders have already refused.
         let earlier = anchored.relayed.get(&request.sender());
@@ -95,7 +95,7 @@ impl<E: Env> Snapshots<E> {
 
         let mut is_forwarded = false;
         for holder in holders.iter().filter(|holder| !relayed.refused_by.contains(holder)) {
-            // An older leader forwards probes unchanged and expects a chunk, so this kind uses another field.
+            // The commit term tells the holder that this probe is relayed.
             self.send(&Message { from: probe.to, to: NodeId(holder.0), commit_term: probe.commit, ..probe.clone() });
             is_forwarded = true;
         }
@@ -137,7 +137,7 @@ impl<E: Env> Snapshots<E> {
                 return true;
             }
 
-            self.env.reached("raft.part_spliced");
+            hooks::reached("raft.part_spliced");
             self.send(&chunk_for(&relayed.request, chunk.data.clone()));
             false
         });

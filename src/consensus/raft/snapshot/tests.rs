@@ -5,8 +5,8 @@ use crate::raft::Members;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::Entry;
 use crate::raft::wire::format::decode_messages;
-use aidb_engine::env::NodeId;
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::NodeId;
 
 const CHUNKS: u8 = 60;
 const WINDOW_CHUNKS: usize = 8;
@@ -98,7 +98,7 @@ fn transfer(is_backlogged: bool, mut disturb: impl FnMut(&mut Vec<Message>)) -> 
     let link = Arc::new(Link { is_backlogged, ..Link::default() });
     let stored = Arc::new(Counter::default());
     let [leader, follower] =
-        [(); 2].map(|()| Snapshots::new(TestEnv::below(), GroupId::at(0), link.clone(), stored.clone()));
+        [(); 2].map(|()| Snapshots::new(TestEnv::default().env(), GroupId::at(0), link.clone(), stored.clone()));
     leader.window.get_or_init(|| WindowConfig { bytes_max: WINDOW_CHUNKS, position_after });
     let offer = Message::new(MessageKind::InstallSnapshot, NodeId(1), NodeId(2), 1);
     leader.offer(&Message { index: OFFERED.index, log_term: OFFERED.term, ..offer });
@@ -158,13 +158,13 @@ fn a_transfer_outlasts_its_leader_while_that_answers() {
         (first_needed, Duration::ZERO, true),
         (first_needed, SILENCE, false),
         (first_needed + 1, Duration::ZERO, false),
-        // The new leader runs an older release.
+        // The new leader accepts no older snapshot.
         (0, Duration::ZERO, false),
     ] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let link = Arc::new(Link::default());
         let stored = Arc::new(Counter::default());
-        let nodes = [(); 3].map(|()| Snapshots::new(env.clone(), GroupId::at(0), link.clone(), stored.clone()));
+        let nodes = [(); 3].map(|()| Snapshots::new(env.env(), GroupId::at(0), link.clone(), stored.clone()));
         let [old_leader, follower, new_leader] = &nodes;
         let deliver = || {
             for message in link.take() {

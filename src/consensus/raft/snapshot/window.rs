@@ -1,8 +1,7 @@
 //! [`ChunkWindow`]: keeps several snapshot chunks in flight, so that distance does not limit a transfer's speed.
 //!
-//! The messages stay the same, so this also works with followers of earlier releases. The leader sends chunks before
-//! they are requested, and takes the first request for such a chunk as the acknowledgement of those before it. Any other
-//! request means that a chunk was lost, and restarts the window there.
+//! The leader sends chunks before they are requested, and takes the first request for such a chunk as the
+//! acknowledgement of those before it. Any other request means that a chunk was lost, and restarts the window there.
 //!
 //! The window grows by one chunk with each request, but only while the link has no backlog, because Raft's own messages
 //! wait in the same queue. It therefore stays small on a slow link.

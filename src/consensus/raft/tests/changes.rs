@@ -26,8 +26,8 @@ impl Cluster {
     }
 
     /// Returns the nodes in the target membership, or all nodes if the membership is fixed.
-    pub(super) fn target_nodes(&self) -> impl Iterator<Item = &(Node<TestEnv>, [Arc<Numbers>; GROUPS])> {
-        let is_target = |node: &Node<TestEnv>| {
+    pub(super) fn target_nodes(&self) -> impl Iterator<Item = &(Node, [Arc<Numbers>; GROUPS])> {
+        let is_target = |node: &Node| {
             self.changes.as_ref().is_none_or(|changes| changes.target.contains(&node.replica(GroupId(1))))
         };
         self.nodes.iter().filter(move |(node, _)| is_target(node))
@@ -50,13 +50,13 @@ impl Cluster {
 
     /// Describes the state of all nodes.
     pub(super) fn describe(&self) -> String {
-        let group = |node: &Node<TestEnv>, group| {
+        let group = |node: &Node, group| {
             let lead = node.lead(group);
             let term = node.term(group);
             let at = node.progress(group);
             format!("{lead:?} {term} {at:?} {:?} {}", node.members(group), node.settled(group))
         };
-        let node = |(node, _): &(Node<TestEnv>, _)| {
+        let node = |(node, _): &(Node, _)| {
             format!("\nnode {}: {}\n  {}", node.number(), group(node, GroupId(1)), group(node, GroupId(2)))
         };
         let target = self.changes.as_ref().map(|changes| (&changes.target, &changes.dead));
@@ -116,10 +116,7 @@ impl Cluster {
 
     /// Opens a node with an empty disk and returns its ID.
     fn join(&mut self) -> u64 {
-        self.envs.push(TestEnv::below());
-        if let Some(bug) = &self.bug {
-            self.envs.last().unwrap().plant(bug);
-        }
+        self.envs.push(TestEnv::default());
         self.disks.push(Default::default());
         self.faulty.push(false);
         let number = self.envs.len() as u64;

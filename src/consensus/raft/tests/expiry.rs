@@ -4,8 +4,8 @@ use super::Numbers;
 use crate::raft::GroupId;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::wire::format::{Message, MessageKind};
-use aidb_engine::env::{Net, NodeId};
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::{Net, NodeId};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,9 +18,9 @@ impl Net for Unplugged {
 
 #[test]
 fn an_expired_snapshot_is_released_and_reported() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let store = Arc::new(Numbers::default());
-    let snapshots = Snapshots::new(env, GroupId::at(0), Arc::new(Unplugged), store);
+    let snapshots = Snapshots::new(env.env(), GroupId::at(0), Arc::new(Unplugged), store);
     let offer = Message::new(MessageKind::InstallSnapshot, NodeId(1), NodeId(2), 1);
     snapshots.offer(&offer);
     assert_eq!(snapshots.repeat_offers(1, |_| true), []);

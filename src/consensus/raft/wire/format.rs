@@ -55,7 +55,7 @@ use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 /// The message type. Discriminants match the `raft` crate's, where it has the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,12 +27,11 @@ use crate::replicated::{
     Cache, Election, Lease, LeaseId, Lock, Replicated, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait,
     Watch,
 };
-use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 use aidb_engine::base::key::ValueKind;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::{Value, WriteBatch, ttl};
+use aidb_env::Env;
 
 /// How often to check whether the local replica is ready.
 const WRITE_IN_CALLBACK: &str = "cannot write through a handle inside an `update` closure or a command, which may run \
@@ -65,8 +64,8 @@ const TASK_BYTES: usize = 8 << 10;
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct AsyncReplicated<P: Platform = StdEnv> {
-    pub(crate) shared: Arc<Shared<P>>,
+pub struct AsyncReplicated {
+    pub(crate) shared: Arc<Shared>,
     /// Per-call timeout, if set.
     pub(crate) time: Option<Duration>,
     pub(crate) waiting_bytes_max: u64,
@@ -111,7 +110,7 @@ pub(crate) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
     Ok(entry)
 }
 
-impl<P: Platform> AsyncReplicated<P> {
+impl AsyncReplicated {
     /// Returns a handle on which each call has a deadline `time` after it starts, instead of
     /// [`Cluster::timeout`](crate::replicated::Cluster::timeout).
     ///
@@ -119,12 +118,12 @@ impl<P: Platform> AsyncReplicated<P> {
     /// [`Unknown`](aidb_engine::ErrorKind::Unknown) if it is a write that may have reached the leader. Prefer this to your
     /// runtime's timeout, which would leave the call running.
     #[must_use = "only the returned calls have the deadline"]
-    pub fn with_timeout(&self, time: Duration) -> AsyncReplicated<P> {
+    pub fn with_timeout(&self, time: Duration) -> AsyncReplicated {
         AsyncReplicated { time: Some(time), ..self.clone() }
     }
 
     /// Returns a handle without a deadline or memory limit, for the background work of leases, locks and caches.
-    pub(crate) fn without_limits(&self) -> AsyncReplicated<P> {
+    pub(crate) fn without_limits(&self) -> AsyncReplicated {
         AsyncReplicated { shared: self.shared.clone(), time: None, waiting_bytes_max: u64::MAX }
     }
 
@@ -132,9 +131,9 @@ impl<P: Platform> AsyncReplicated<P> {
     pub(crate) fn within_deadline<T>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Wait<'static, Result<T>, P> {
+    ) -> Wait<'static, Result<T>> {
         let Some(time) = self.time else { return Wait::new(work) };
-        let until = P::current().now().after(time);
+        let until = Env::current().now().after(time);
         let shared = self.shared.clone();
         let timeout_error = move || Error::timed_out(format_args!("the wait exceeded its deadline of {time:?}"));
 
@@ -142,13 +141,13 @@ impl<P: Platform> AsyncReplicated<P> {
             tokio::select! {
                 biased;
                 outcome = work => outcome,
-                () = shared.alarms.sleep(until.since(P::current().now())) => Err(shared.failure().unwrap_or_else(timeout_error)),
+                () = shared.alarms.sleep(until.since(Env::current().now())) => Err(shared.failure().unwrap_or_else(timeout_error)),
             }
         })
     }
 
     /// Returns whether the cluster is draining `queue`.
-    fn drain_state(&self, queue: &CallQueue<P>) -> Drain {
+    fn drain_state(&self, queue: &CallQueue) -> Drain {
         let shared = &self.shared;
         if shared.is_leaderless() || queue.stalled_for() >= shared.cluster.stall_time() {
             return Drain::Stalled;
@@ -166,11 +165,11 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Queues a request and passes its reply to `finish`. `extra_bytes` is the memory that `finish` holds meanwhile.
     pub(crate) fn enqueue<T: Send + 'static>(
         &self,
-        queue: &Arc<CallQueue<P>>,
+        queue: &Arc<CallQueue>,
         request: Vec<u8>,
         extra_bytes: usize,
-        finish: impl FnOnce(Reply, Arc<Charge>, Promise<T, P>) + Send + 'static,
-    ) -> Call<T, P> {
+        finish: impl FnOnce(Reply, Arc<Charge>, Promise<T>) + Send + 'static,
+    ) -> Call<T> {
         let drain = || self.drain_state(queue);
         let bytes = request.capacity() + extra_bytes;
         let charge =
@@ -196,8 +195,8 @@ impl<P: Platform> AsyncReplicated<P> {
         &self,
         request: Result<Vec<u8>>,
         convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
-    ) -> Call<T, P> {
-        if self.shared.maps.is_in_callback::<P>() {
+    ) -> Call<T> {
+        if self.shared.maps.is_in_callback() {
             return Call::failed(Error::invalid_argument(WRITE_IN_CALLBACK));
         }
         self.begin(&self.shared.writes, request, convert)
@@ -206,11 +205,11 @@ impl<P: Platform> AsyncReplicated<P> {
     /// Like [`begin_write`](Self::begin_write), but uses the given queue.
     pub(crate) fn begin<T: Send + 'static>(
         &self,
-        queue: &Arc<CallQueue<P>>,
+        queue: &Arc<CallQueue>,
         request: Result<Vec<u8>>,
         convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
-    ) -> Call<T, P> {
-        let finish = move |reply: Reply, charge, promise: Promise<T, P>| {
+    ) -> Call<T> {
+        let finish = move |reply: Reply, charge, promise: Promise<T>| {
             drop(charge);
             promise.keep(reply.and_then(convert));
         };
@@ -221,7 +220,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a [`get`](Replicated::get).
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>> {
         self.untyped_key(key.as_ref()).map_or_else(Call::failed, |key| self.get_stored(&key))
     }
 
@@ -234,16 +233,16 @@ impl<P: Platform> AsyncReplicated<P> {
         check_untyped(uses_prefix, || self.shared.maps.has_maps())
     }
 
-    pub(crate) fn get_stored(&self, key: &[u8]) -> Call<Option<Value>, P> {
+    pub(crate) fn get_stored(&self, key: &[u8]) -> Call<Option<Value>> {
         self.begin(&self.shared.reads, Ok(Request::Get(key).encode()), |value| Ok(value.map(Value::from)))
     }
 
     /// Starts a [`get_versioned`](Replicated::get_versioned).
-    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>> {
         self.untyped_key(key.as_ref()).map_or_else(Call::failed, |key| self.get_stored_versioned(key))
     }
 
-    pub(crate) fn get_stored_versioned(&self, key: Vec<u8>) -> Call<Option<Versioned>, P> {
+    pub(crate) fn get_stored_versioned(&self, key: Vec<u8>) -> Call<Option<Versioned>> {
         self.begin(&self.shared.reads, Ok(Lookup::Versioned(key).request()), |reply| {
             let Some(reply) = reply else { return Ok(None) };
             let (version, value) = KeyVersion::split(&reply).ok_or_else(|| malformed("the version of a key"))?;
@@ -252,42 +251,42 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a [`put`](Replicated::put).
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<(), P> {
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<()> {
         let mut batch = WriteBatch::new();
         batch.put(key, value);
         self.write(batch)
     }
 
     /// Starts a [`put_with_ttl`](Replicated::put_with_ttl).
-    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Call<(), P> {
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Call<()> {
         let mut batch = WriteBatch::new();
         batch.put_with_ttl(key, value, ttl);
         self.write(batch)
     }
 
     /// Starts a [`delete`](Replicated::delete).
-    pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<(), P> {
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<()> {
         let mut batch = WriteBatch::new();
         batch.delete(key);
         self.write(batch)
     }
 
     /// Starts a [`write`](Replicated::write).
-    pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
+    pub fn write(&self, batch: WriteBatch) -> Call<()> {
         self.begin_write(self.check_untyped(has_map_key(&batch)).and_then(|()| encode_request(&batch)), |_| Ok(()))
     }
 
     /// Starts a [`put_versioned`](Replicated::put_versioned).
-    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<Revision, P> {
+    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<Revision> {
         self.write_for_revision(Txn::new().put(key, value))
     }
 
     /// Starts a [`put_with_lease`](Replicated::put_with_lease).
-    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Call<Revision, P> {
+    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Call<Revision> {
         self.write_for_revision(Txn::new().put(key, value).with_lease(lease))
     }
 
-    pub(crate) fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
+    pub(crate) fn write_for_revision(&self, txn: Txn) -> Call<Revision> {
         self.begin_write(self.request_of(txn), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
     }
 
@@ -296,12 +295,12 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a [`transact`](Replicated::transact).
-    pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
+    pub fn transact(&self, txn: Txn) -> Call<TxnOutcome> {
         self.begin_write(self.request_of(txn.of_node(self.shared.maps.owner)), TxnOutcome::of_reply)
     }
 
     /// Starts a [`grant`](Replicated::grant).
-    pub fn grant(&self, ttl: Duration) -> Wait<'static, Result<Lease<P>>, P> {
+    pub fn grant(&self, ttl: Duration) -> Wait<'static, Result<Lease>> {
         let granting = begin_grant(self, ttl, None);
         self.within_deadline(async move {
             let new = granting.await?.ok_or_else(|| malformed("the reply to a grant"))?;
@@ -310,7 +309,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a [`revoke`](Replicated::revoke).
-    pub fn revoke(&self, lease: LeaseId) -> Call<(), P> {
+    pub fn revoke(&self, lease: LeaseId) -> Call<()> {
         let shared = self.shared.clone();
         let request = lease.checked().map(|lease| Operation::<&[u8]>::Revoke(lease).request());
         self.begin_write(request, move |_| {
@@ -321,54 +320,54 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Starts a [`lock`](Replicated::lock). The waiter leaves the queue when the result is dropped, or at the
     /// [deadline](Self::with_timeout).
-    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock>> {
         acquire(self, name.as_ref(), &[], ttl)
     }
 
     /// Starts a [`try_lock`](Replicated::try_lock).
-    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Option<Lock<P>>>, P> {
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Option<Lock>>> {
         try_acquire(self, name.as_ref(), ttl)
     }
 
     /// Same as [`election`](Replicated::election). The election inherits this handle's [deadline](Self::with_timeout).
-    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
         Election::new(self.clone(), name.as_ref())
     }
 
     /// Starts a [`cache`](Replicated::cache).
-    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Call<Cache<P>, P> {
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Call<Cache> {
         let calls = self.without_limits();
         let prefix = prefix.as_ref().to_vec();
         self.read_view(prefix.len(), |view| async move { Cache::start(calls, prefix, &view) })
     }
 
     /// Starts a [`compare_and_set`](Replicated::compare_and_set).
-    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool> {
         let request = self.untyped_key(key.as_ref()).map(|key| Request::Swap { key: &key, old, new }.encode());
         // The reply is empty if the key had the old value.
         self.begin_write(request, |reply| Ok(reply.is_none()))
     }
 
     /// Starts a [`call`](Replicated::call).
-    pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+    pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>> {
         let request = Request::Command { name: name.as_bytes(), once: None, argument: argument.as_ref() };
         self.begin_write(Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Starts a [`call_once`](Replicated::call_once).
-    pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+    pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>> {
         let command = |once| Request::Command { name: name.as_bytes(), once: Some(once), argument: argument.as_ref() };
         let request = checked(key.as_ref()).map(|key| command(key).encode());
         self.begin_write(request, |reply| Ok(reply.unwrap_or_default()))
     }
 
     /// Starts a [`snapshot`](Replicated::snapshot).
-    pub fn snapshot(&self) -> Call<View, P> {
+    pub fn snapshot(&self) -> Call<View> {
         self.read_view(0, |view| async { Ok(view) })
     }
 
     /// Starts a [`query`](Replicated::query).
-    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>> {
         let Some(query) = self.shared.cluster.queries.get(name).cloned() else {
             return Call::failed(Error::invalid_argument(format_args!(
                 "this node has no query {name:?}: register it with Cluster::query"
@@ -389,10 +388,10 @@ impl<P: Platform> AsyncReplicated<P> {
         &self,
         bytes: usize,
         read: impl FnOnce(View) -> F + Send + 'static,
-    ) -> Call<T, P> {
+    ) -> Call<T> {
         let shared = self.shared.clone();
         let time = self.time;
-        let since = P::current().now();
+        let since = Env::current().now();
         if let Ok(node) = shared.node() {
             node.ask_for_promptness();
         }
@@ -408,12 +407,12 @@ impl<P: Platform> AsyncReplicated<P> {
             let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
 
             node.clone().spawn("view", async move {
-                let remaining = time.map(|time| time.saturating_sub(P::current().now().since(since)));
+                let remaining = time.map(|time| time.saturating_sub(Env::current().now().since(since)));
                 let work = async {
                     let view = node.view_at(index, remaining.unwrap_or(node.cluster.timeout)).await?;
                     read(View { store: view.store.map(|store| Unexpired::over(store, hidden_ms)), ..view }).await
                 };
-                let outcome = within::<P, _>(remaining, work).await;
+                let outcome = within(remaining, work).await;
 
                 drop(charge);
                 promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read exceeded its deadline"))));
@@ -422,23 +421,23 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Same as [`watch`](Replicated::watch).
-    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch {
         Watch::new(self.shared.clone(), prefix.as_ref(), after)
     }
 
     /// Same as [`changes`](Replicated::changes).
-    pub fn changes(&self) -> StatusChanges<P> {
+    pub fn changes(&self) -> StatusChanges {
         StatusChanges::new(self.shared.clone())
     }
 
     /// Starts a [`transfer_leadership`](Replicated::transfer_leadership).
-    pub fn transfer_leadership(&self) -> Call<(), P> {
+    pub fn transfer_leadership(&self) -> Call<()> {
         let time = self.time.unwrap_or(self.shared.cluster.timeout);
         self.spawn_on_node("hand-over", |node| async move { node.hand_over(time).await })
     }
 
     /// Starts a [`forget`](Replicated::forget).
-    pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
+    pub fn forget(&self, node: impl AsRef<str>) -> Call<()> {
         let address = node.as_ref().to_owned();
         let time = self.time;
         self.spawn_on_node("forget", |node| async move {
@@ -446,7 +445,7 @@ impl<P: Platform> AsyncReplicated<P> {
             let mut is_open = false;
             let changing = node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut is_open);
 
-            match within::<P, _>(time, changing).await {
+            match within(time, changing).await {
                 Some(Ok(())) => Ok(()),
                 Some(Err(Unanswered::Refused(why))) => Err(Error::invalid_argument(why)),
                 Some(Err(Unanswered::NoLeader)) => Err(Error::timed_out(node.timeout_reason())),
@@ -459,8 +458,8 @@ impl<P: Platform> AsyncReplicated<P> {
     fn spawn_on_node<F: Future<Output = Result<()>> + Send + 'static>(
         &self,
         name: &'static str,
-        task: impl FnOnce(Arc<MapNode<P>>) -> F,
-    ) -> Call<(), P> {
+        task: impl FnOnce(Arc<MapNode>) -> F,
+    ) -> Call<()> {
         let node = match self.shared.node() {
             Ok(node) => node,
             Err(error) => return Call::failed(error),
@@ -474,14 +473,14 @@ impl<P: Platform> AsyncReplicated<P> {
 }
 
 /// Awaits `work`, returning `None` if `time` elapses first.
-async fn within<P: Platform, F: Future>(time: Option<Duration>, work: F) -> Option<F::Output> {
+async fn within<F: Future>(time: Option<Duration>, work: F) -> Option<F::Output> {
     match time {
-        Some(time) => timeout::<P, _>(time, work).await.ok(),
+        Some(time) => timeout(time, work).await.ok(),
         None => Some(work.await),
     }
 }
 
-impl<P: Platform> MapNode<P> {
+impl MapNode {
     /// Returns a view once this node has applied the entry at `index`. Waits for at most `time`.
     async fn view_at(&self, index: u64, time: Duration) -> Result<View> {
         let wait = async {
@@ -491,23 +490,23 @@ impl<P: Platform> MapNode<P> {
             // wait is bounded because a cluster has no ID until all of its initial members have been connected.
             let is_identified = async {
                 while self.membership.links.cluster() == 0 {
-                    sleep::<P>(REPLICA_POLL_INTERVAL).await;
+                    sleep(REPLICA_POLL_INTERVAL).await;
                 }
             };
-            within::<P, _>(Some(CLUSTER_ID_TIMEOUT.min(time / 2)), is_identified).await;
+            within(Some(CLUSTER_ID_TIMEOUT.min(time / 2)), is_identified).await;
 
             loop {
                 match self.view() {
                     Ok(view) if view.revision.index > index => return Ok(view),
                     Err(error) if !error.is_retryable() => return Err(error),
-                    _ => sleep::<P>(REPLICA_POLL_INTERVAL).await,
+                    _ => sleep(REPLICA_POLL_INTERVAL).await,
                 }
             }
         };
 
         let timeout_error =
             |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
-        timeout::<P, _>(time, wait).await.map_err(timeout_error)?
+        timeout(time, wait).await.map_err(timeout_error)?
     }
 
     /// Looks up a node's name in the cluster metadata by its address.
@@ -526,7 +525,7 @@ impl<P: Platform> MapNode<P> {
     }
 }
 
-impl<P: Platform> fmt::Debug for AsyncReplicated<P> {
+impl fmt::Debug for AsyncReplicated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AsyncReplicated").field("dir", &self.shared.dir).finish_non_exhaustive()
     }

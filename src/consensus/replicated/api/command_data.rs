@@ -312,7 +312,6 @@ impl fmt::Debug for Data<'_> {
 mod tests {
     use super::*;
     use crate::replicated::storage::staging::StagingRules;
-    use aidb_engine::env::StdEnv;
     use aidb_engine::lsm::{Entry, WriteBatch};
     use aidb_engine::store::MemoryStore;
     use proptest::collection::{btree_map, vec};
@@ -323,7 +322,7 @@ mod tests {
     }
 
     fn store_with_keys(keys: impl Iterator<Item: AsRef<[u8]>>) -> Arc<dyn Store> {
-        let store = Arc::new(MemoryStore::<StdEnv>::new());
+        let store = Arc::new(MemoryStore::new());
         let mut batch = WriteBatch::new();
         for key in keys {
             batch.put(user_key(key.as_ref()), "old");

@@ -4,8 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::replicated::supervisor::Shared;
-use crate::runtime::Platform;
-use aidb_engine::env::Disk;
 
 /// One node's metrics; see [`Replicated::statistics`](crate::replicated::Replicated::statistics).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,7 +31,7 @@ pub struct Statistics {
     pub engine: aidb_engine::lsm::Statistics,
 }
 
-impl<P: Platform> Shared<P> {
+impl Shared {
     pub(crate) fn statistics(&self) -> Statistics {
         let backlogs = [&self.writes.backlog, &self.reads.backlog];
         let handle_stats = Statistics {

@@ -12,9 +12,7 @@ use futures_core::Stream;
 use crate::cluster::metadata::NodeState;
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
-use crate::runtime::Platform;
 use aidb_engine::base::health::{HealthState, NodeHealth};
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::notifier::WakerKey;
 
 /// One node's view of the cluster; see [`Replicated::status`](crate::replicated::Replicated::status). Its `Display`
@@ -114,14 +112,14 @@ impl fmt::Display for Status {
 /// It is both a blocking [`Iterator`] and a runtime-independent [`Stream`]. A slow reader sees only the latest status.
 /// When the node stops, the stream yields a final status without a leader and then ends.
 #[must_use = "it does nothing until it is iterated"]
-pub struct StatusChanges<P: Platform = StdEnv> {
-    shared: Arc<Shared<P>>,
+pub struct StatusChanges {
+    shared: Arc<Shared>,
     last: Option<Status>,
     waker: WakerKey,
 }
 
-impl<P: Platform> StatusChanges<P> {
-    pub(crate) fn new(shared: Arc<Shared<P>>) -> StatusChanges<P> {
+impl StatusChanges {
+    pub(crate) fn new(shared: Arc<Shared>) -> StatusChanges {
         StatusChanges { shared, last: None, waker: WakerKey::default() }
     }
 
@@ -146,7 +144,7 @@ impl<P: Platform> StatusChanges<P> {
     }
 }
 
-impl<P: Platform> Iterator for StatusChanges<P> {
+impl Iterator for StatusChanges {
     type Item = Status;
 
     fn next(&mut self) -> Option<Status> {
@@ -155,7 +153,7 @@ impl<P: Platform> Iterator for StatusChanges<P> {
     }
 }
 
-impl<P: Platform> Stream for StatusChanges<P> {
+impl Stream for StatusChanges {
     type Item = Status;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Status>> {
@@ -165,19 +163,19 @@ impl<P: Platform> Stream for StatusChanges<P> {
     }
 }
 
-impl<P: Platform> Drop for StatusChanges<P> {
+impl Drop for StatusChanges {
     fn drop(&mut self) {
         self.shared.status_changed.leave(&mut self.waker);
     }
 }
 
-impl<P: Platform> fmt::Debug for StatusChanges<P> {
+impl fmt::Debug for StatusChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StatusChanges").finish_non_exhaustive()
     }
 }
 
-impl<P: Platform> MapNode<P> {
+impl MapNode {
     /// Returns the [age](Status::local_age) of the local data, resetting it first if the node is caught up.
     pub(crate) fn local_age(&self) -> Option<Duration> {
         let membership = &self.membership;

@@ -18,11 +18,10 @@ use tokio::sync::oneshot;
 use super::backlog::Backlog;
 use crate::replicated::format::{Answer, Reply, Verdict};
 use crate::replicated::sync::clock::ClockReading;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout_at};
 use aidb_engine::base::Error;
-use aidb_engine::env::{Mono, Mutex};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex};
 
 /// Timeout for a call that waits through outages. Once its queue is closed, the default timeout applies instead.
 pub(crate) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -86,22 +85,22 @@ impl Calls {
 
 /// A queue of pending calls, either all reads or all writes.
 #[derive(Default)]
-pub(crate) struct CallQueue<P: Platform> {
+pub(crate) struct CallQueue {
     pub(crate) writes: bool,
     /// The timeout for calls that do not specify one.
     default_timeout: Duration,
-    calls: Mutex<P, Calls>,
+    calls: Mutex<Calls>,
     pub(crate) backlog: Arc<Backlog>,
     /// Signal a new call, a withdrawn call and an earlier alarm, respectively.
     filled: Changes,
     withdrawn: Changes,
     rearmed: Changes,
     /// The in-flight attempt's number, and the channel for its answer.
-    pub(crate) awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
+    pub(crate) awaited: Mutex<Option<(u64, oneshot::Sender<Answer>)>>,
 }
 
-impl<P: Platform> CallQueue<P> {
-    pub(crate) fn new(writes: bool, default_timeout: Duration) -> Arc<CallQueue<P>> {
+impl CallQueue {
+    pub(crate) fn new(writes: bool, default_timeout: Duration) -> Arc<CallQueue> {
         Arc::new(CallQueue { writes, default_timeout, ..CallQueue::default() })
     }
 
@@ -117,7 +116,7 @@ impl<P: Platform> CallQueue<P> {
 
         calls.last_ticket += 1;
         let ticket = calls.last_ticket;
-        let since = P::current().now();
+        let since = Env::current().now();
         let due = since.after(call_timeout.unwrap_or(self.default_timeout));
         calls.waiting.insert(ticket, PendingCall { request, since, call_timeout, finish: Some(finish) });
         if call_timeout.is_some() {
@@ -141,7 +140,7 @@ impl<P: Platform> CallQueue<P> {
         let calls = self.calls.lock();
         let Some((_, first)) = calls.waiting.first_key_value() else { return Duration::ZERO };
         let waiting_since = first.since.max(calls.progress_at);
-        P::current().now().since(waiting_since)
+        Env::current().now().since(waiting_since)
     }
 
     /// Rejects new calls. Queued calls continue.
@@ -173,7 +172,7 @@ impl<P: Platform> CallQueue<P> {
         let mut calls = self.calls.lock();
         let may_have_reached_leader = ticket <= calls.last_sent_ticket.max(calls.last_open_ticket);
         let may_have_run = may_have_reached_leader && self.writes;
-        planted!(P::current(), "replicated_open_call_refused" => let may_have_run = false);
+        planted!("replicated_open_call_refused" => let may_have_run = false);
         if may_have_run && !force {
             // An error would promise that the write had no effect.
             return false;
@@ -195,7 +194,7 @@ impl<P: Platform> CallQueue<P> {
     /// Fails each call that times out with the error from `timed_out`. Never completes.
     pub(crate) async fn run_timeouts(&self, timed_out: impl Fn(Duration) -> Error) {
         loop {
-            let clock = ClockReading::<P>::take();
+            let clock = ClockReading::take();
             let (due, next) = self.set_alarm();
             if due <= clock.now
                 && let Some((ticket, call_timeout)) = next
@@ -305,7 +304,7 @@ impl<P: Platform> CallQueue<P> {
         let finish = calls.take_callback(ticket);
         let first = calls.waiting.pop_first().map(|(first, _)| first);
         assert_eq!(first, Some(ticket), "calls must complete in order");
-        calls.progress_at = P::current().now();
+        calls.progress_at = Env::current().now();
         drop(calls);
 
         if let Some(finish) = finish {
@@ -322,7 +321,7 @@ impl<P: Platform> CallQueue<P> {
 
         // This is only a progress notice, so keep waiting for the final answer.
         if answer.verdict == Verdict::Queued {
-            self.calls.lock().progress_at = P::current().now();
+            self.calls.lock().progress_at = Env::current().now();
             return None;
         }
 

@@ -22,11 +22,10 @@ use crate::replicated::format::{
 };
 use crate::replicated::node::MapNode;
 use crate::replicated::supervisor::Shared;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::NodeId;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, NodeId};
 
 /// The retry timeout is extended by [`knobs::RETRY_TIMEOUT`] for every this many bytes.
 const RETRY_TIMEOUT_BYTES: usize = 4 << 20;
@@ -36,9 +35,9 @@ const RETRY_FACTOR_MAX: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The task that drains a [`CallQueue`].
-pub(crate) struct Driver<'s, P: Platform> {
-    shared: &'s Shared<P>,
-    queue: &'s CallQueue<P>,
+pub(crate) struct Driver<'s> {
+    shared: &'s Shared,
+    queue: &'s CallQueue,
     /// The session ID used for writes, or [`NO_SESSION`].
     session: u64,
     /// The sequence number, within the session, of the first queued call.
@@ -49,10 +48,10 @@ pub(crate) struct Driver<'s, P: Platform> {
     attempt: u64,
 }
 
-impl<'s, P: Platform> Driver<'s, P> {
+impl<'s> Driver<'s> {
     /// Runs until the queue is closed and every call has a result.
-    pub(crate) async fn run(shared: &'s Shared<P>, queue: &'s CallQueue<P>) {
-        let attempt = P::current().rand_u64();
+    pub(crate) async fn run(shared: &'s Shared, queue: &'s CallQueue) {
+        let attempt = Env::current().rand_u64();
         let driver = Driver { shared, queue, session: NO_SESSION, first_call: 1, window: CALLS_MAX, attempt };
 
         tokio::select! {
@@ -78,7 +77,7 @@ impl<'s, P: Platform> Driver<'s, P> {
                 let skips_backoff = self.attempt(&node, leader, first).await;
                 if !skips_backoff {
                     // Back off, because a leader that is stepping down rejects every attempt immediately.
-                    sleep::<P>(RETRY_DELAY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             } else {
                 shared.changes.until(|| shared.leader().is_some() || shared.failure().is_some()).await;
@@ -88,7 +87,7 @@ impl<'s, P: Platform> Driver<'s, P> {
 
     /// Sends `leader` a batch of calls starting at ticket `first`, or a session request if one is needed. Returns
     /// whether the next attempt can start without a backoff.
-    async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, first: u64) -> bool {
+    async fn attempt(&mut self, node: &Arc<MapNode>, leader: NodeId, first: u64) -> bool {
         self.attempt = self.attempt.wrapping_add(1);
         let mut body = Attempt::head(self.attempt, self.session, self.first_call);
         let mut tickets = Vec::new();
@@ -119,7 +118,7 @@ impl<'s, P: Platform> Driver<'s, P> {
     /// Appends calls from the front of the queue to `body` and their tickets to `tickets`.
     fn take_calls(&self, body: &mut Vec<u8>, tickets: &mut Vec<u64>) {
         self.queue.begin_attempt(|ticket, request| {
-            let is_large = || knobs::ATTEMPT_BYTES_MAX.is_exceeded(&P::current(), body.len() + request.len());
+            let is_large = || knobs::ATTEMPT_BYTES_MAX.is_exceeded(body.len() + request.len());
             if !tickets.is_empty() && (tickets.len() >= self.window || is_large()) {
                 return false;
             }
@@ -132,7 +131,7 @@ impl<'s, P: Platform> Driver<'s, P> {
 
     /// Sends an attempt and retransmits it until any transmission is answered. Returns `None` if an answer can no
     /// longer arrive.
-    async fn exchange(&self, node: &Arc<MapNode<P>>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
+    async fn exchange(&self, node: &Arc<MapNode>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
         let (sender, mut answer) = oneshot::channel();
         let shared = self.shared;
         *self.queue.awaited.lock() = Some((self.attempt, sender));
@@ -146,19 +145,19 @@ impl<'s, P: Platform> Driver<'s, P> {
                 || !shared.node().is_ok_and(|latest| Arc::ptr_eq(&latest, node))
         };
 
-        let retry_timeout = knobs::RETRY_TIMEOUT.get(&P::current()) * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
+        let retry_timeout = knobs::RETRY_TIMEOUT.get() * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
         let mut factor = 1;
         loop {
             node.send(leader, self.queue.writes, body.clone());
             tokio::select! {
                 biased;
-                answer = timeout::<P, _>(retry_timeout * factor, &mut answer) => if let Ok(answer) = answer {
+                answer = timeout(retry_timeout * factor, &mut answer) => if let Ok(answer) = answer {
                     return answer.ok();
                 },
                 () = shared.changes.until(is_lost) => return None,
             }
 
-            knobs::RETRY_TIMEOUT.record(&P::current(), true);
+            knobs::RETRY_TIMEOUT.record(true);
             // The leader may still execute this transmission, regardless of how it answers a later one.
             self.queue.leave_open();
             factor = (factor * 2).min(RETRY_FACTOR_MAX);
@@ -189,7 +188,7 @@ impl<'s, P: Platform> Driver<'s, P> {
 
         if verdict == Verdict::Expired {
             self.session = NO_SESSION;
-            planted!(P::current(), "replicated_repeated_after_expiry" => return true);
+            planted!("replicated_repeated_after_expiry" => return true);
             // Fail the open calls, because resending them in a new session could execute them twice.
             let error = Error::timed_out("this handle's session has expired");
             for ticket in self.queue.open() {

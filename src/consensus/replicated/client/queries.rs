@@ -15,11 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::replicated::leader::command_runner::guarded;
 use crate::replicated::supervisor::Shared;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{timeout, unblock};
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Mono;
+use aidb_env::{Env, Mono};
 
 /// Maximum number of concurrent calls to one query, and to all queries together.
 const CALLS_MAX: usize = 16;
@@ -51,13 +50,13 @@ impl PermitPool {
     }
 
     /// Waits for a permit. Returns `None` once all permits have been held for longer than the query timeout `time`.
-    async fn acquire<P: Platform>(&self, time: Duration) -> Option<OwnedSemaphorePermit> {
+    async fn acquire(&self, time: Duration) -> Option<OwnedSemaphorePermit> {
         let mut acquiring = pin!(self.permits.clone().acquire_owned());
         loop {
             let last_used = self.last_used.load(Ordering::SeqCst);
-            let remaining = Mono(last_used).after(time).since(P::current().now());
-            if let Ok(permit) = timeout::<P, _>(remaining, &mut acquiring).await {
-                self.last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
+            let remaining = Mono(last_used).after(time).since(Env::current().now());
+            if let Ok(permit) = timeout(remaining, &mut acquiring).await {
+                self.last_used.fetch_max(Env::current().now().0, Ordering::SeqCst);
                 return permit.ok();
             }
             let is_stuck = self.last_used.load(Ordering::SeqCst) == last_used;
@@ -69,8 +68,8 @@ impl PermitPool {
 }
 
 /// Runs the query `name` on a dedicated thread, waiting up to the command timeout.
-pub(crate) async fn run_query<P: Platform, T: Send + 'static>(
-    shared: &Shared<P>,
+pub(crate) async fn run_query<T: Send + 'static>(
+    shared: &Shared,
     name: String,
     query: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -83,22 +82,22 @@ pub(crate) async fn run_query<P: Platform, T: Send + 'static>(
     let pool = &shared.queries.by_name[&name];
     let total = &shared.queries.total;
     let permits = [
-        pool.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{CALLS_MAX} earlier queries named {name:?}")))?,
-        total.acquire::<P>(time).await.ok_or_else(|| stuck(format!("{THREADS_MAX} earlier queries")))?,
+        pool.acquire(time).await.ok_or_else(|| stuck(format!("{CALLS_MAX} earlier queries named {name:?}")))?,
+        total.acquire(time).await.ok_or_else(|| stuck(format!("{THREADS_MAX} earlier queries")))?,
     ];
 
     let query_name = name.clone();
     let last_used = [pool.last_used.clone(), total.last_used.clone()];
-    let running = unblock::<P, _, _>("query", move || {
-        let reply = guarded::<P, _>("query", &query_name, query);
+    let running = unblock("query", move || {
+        let reply = guarded("query", &query_name, query);
         for last_used in last_used {
-            last_used.fetch_max(P::current().now().0, Ordering::SeqCst);
+            last_used.fetch_max(Env::current().now().0, Ordering::SeqCst);
         }
         drop(permits);
         reply
     });
 
-    match timeout::<P, _>(time, running).await {
+    match timeout(time, running).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(_)) => Err(Error::closed()),
         Err(_) => Err(Error::timed_out(format!(

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use aidb_engine::env::{Mono, NodeId};
+use aidb_env::{Mono, NodeId};
 
 /// The time allowed for a frame that fits in socket buffers.
 const BUFFERED_TIME: Duration = Duration::from_millis(2500);

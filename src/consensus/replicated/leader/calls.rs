@@ -36,12 +36,11 @@ use crate::replicated::storage::expiry::{Unexpired, deadline_after, deadline_of,
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
 use crate::replicated::typed::format::Envelope;
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::NodeId;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
 use aidb_engine::store::Store;
+use aidb_env::planted;
+use aidb_env::{Env, NodeId};
 
 /// Maximum size of a command's reply.
 const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -102,17 +101,17 @@ impl CallEffect {
 }
 
 /// Executes calls against the map's store during one leader term.
-pub(crate) struct Leader<'n, P: Platform> {
-    node: &'n Arc<MapNode<P>>,
-    store: TermStore<P>,
+pub(crate) struct Leader<'n> {
+    node: &'n Arc<MapNode>,
+    store: TermStore,
 }
 
-impl<'n, P: Platform> Leader<'n, P> {
-    pub(crate) fn under(node: &'n Arc<MapNode<P>>, lead: LeaderTerm) -> Leader<'n, P> {
+impl<'n> Leader<'n> {
+    pub(crate) fn under(node: &'n Arc<MapNode>, lead: LeaderTerm) -> Leader<'n> {
         Leader { node, store: TermStore { replica: node.membership.node.store(GROUP).clone(), lead, is_revoked: None } }
     }
 
-    pub(crate) fn term(&self) -> Result<Term<'_, P>> {
+    pub(crate) fn term(&self) -> Result<Term<'_>> {
         Term::lock(self.node, &self.store)
     }
 
@@ -129,7 +128,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(crate) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
         let is_retry = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
-        let until = P::current().now().after(knobs::TIME_SLICE.get(&P::current()));
+        let until = Env::current().now().after(knobs::TIME_SLICE.get());
         let mut bytes = 0;
         let mut has_granted = false;
 
@@ -170,9 +169,7 @@ impl<'n, P: Platform> Leader<'n, P> {
 
             bytes += reply.len();
             replies.push(reply);
-            if knobs::ANSWER_BYTES.is_exceeded(&P::current(), bytes)
-                || knobs::TIME_SLICE.record(&P::current(), P::current().now() >= until)
-            {
+            if knobs::ANSWER_BYTES.is_exceeded(bytes) || knobs::TIME_SLICE.record(Env::current().now() >= until) {
                 break;
             }
         }
@@ -182,12 +179,12 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Advances cluster time and performs any work that must precede the call.
     fn admit(
         &self,
-        term: &mut Term<'_, P>,
+        term: &mut Term<'_>,
         request: Request<'_>,
         operation: Option<&Operation<&[u8]>>,
         is_first: bool,
     ) -> Result<Admission> {
-        if request.is_user_command() && P::current().now() < term.state.commands_from {
+        if request.is_user_command() && Env::current().now() < term.state.commands_from {
             return Ok(Admission::AfterPause);
         }
 
@@ -234,7 +231,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Returns whether a call might read a key that is due, and that a waiting put may still renew.
     fn awaits_grace(
         &self,
-        term: &Term<'_, P>,
+        term: &Term<'_>,
         request: Request<'_>,
         operation: Option<&Operation<&[u8]>>,
     ) -> Result<bool> {
@@ -259,7 +256,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     }
 
     /// Reads a key's value, and its version if requested.
-    fn look_up(&self, term: Term<'_, P>, key: &[u8]) -> Result<Vec<u8>> {
+    fn look_up(&self, term: Term<'_>, key: &[u8]) -> Result<Vec<u8>> {
         let hidden_ms = term.hidden_until(term.state.time.expired_ms());
         match (Lookup::decode(key), term.state.recording) {
             (Some(Lookup::Value(key)), _) => {
@@ -281,7 +278,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     }
 
     /// Returns the suffix of a view reply: the expiry cutoff for hiding keys, or nothing.
-    fn view_time(&self, term: &Term<'_, P>) -> Vec<u8> {
+    fn view_time(&self, term: &Term<'_>) -> Vec<u8> {
         term.hidden_until(term.state.time.expired_ms()).map(|hidden_ms| numbered(hidden_ms, &[])).unwrap_or_default()
     }
 
@@ -298,7 +295,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     }
 
     /// Starts a new session for a node's handle, replacing the previous one.
-    fn begin_session(&self, term: &mut Term<'_, P>, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
+    fn begin_session(&self, term: &mut Term<'_>, node: NodeId, attempt: u64) -> Result<Vec<u8>> {
         let handle = self.store.get(&format::handle_key(node.0))?;
         let (mut session, creating_attempt) = handle.as_deref().and_then(split_number).unwrap_or_default();
         let attempt = numbered(attempt, &[]);
@@ -373,7 +370,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Executes a call and writes its effects atomically with its reply. `first_call` is the attempt's first call.
     fn record<'t>(
         &'t self,
-        mut term: Term<'t, P>,
+        mut term: Term<'t>,
         session: &mut OpenSession,
         (first_call, call): (u64, u64),
         (envelope, request): (&Envelope<'_>, Request<'_>),
@@ -388,9 +385,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         let context =
             CallContext { now_ms, hidden_ms, recording: rules.recording, keeps_lifetime: envelope.keeps_lifetime };
         let mut staging = Staging::new(&self.store, rules);
-        planted!(P::current(), "replicated_equal_value_keeps_deadline" => staging.overlooks_equal_puts = true);
-        planted!(P::current(), "replicated_range_deletes_maps" => staging.overlooks_maps = true);
-        planted!(P::current(), "replicated_map_record_not_merged" => staging.skips_merges = true);
+        planted!("replicated_equal_value_keeps_deadline" => staging.overlooks_equal_puts = true);
+        planted!("replicated_range_deletes_maps" => staging.overlooks_maps = true);
+        planted!("replicated_map_record_not_merged" => staging.skips_merges = true);
 
         let applied = if let Some(Operation::Grant(order)) = &operation {
             self.grant(&mut term, order, request.lock_owner(), &mut staging.batch)
@@ -431,13 +428,13 @@ impl<'n, P: Platform> Leader<'n, P> {
             }
         }
 
-        planted!(P::current(), "replicated_session_not_recorded" => let call = 0);
-        planted!(P::current(), "replicated_revision_kept" => staging.versions.forget_puts());
+        planted!("replicated_session_not_recorded" => let call = 0);
+        planted!("replicated_revision_kept" => staging.versions.forget_puts());
 
         let granted = effect.granted;
         let reply = self.write_call(&mut term, session, call, effect, staging)?;
         if let Some((lease, ttl, owner)) = granted {
-            term.state.leases.grant(lease, ttl, P::current().now());
+            term.state.leases.grant(lease, ttl, Env::current().now());
             term.state.leases.set_owner(lease, owner);
             self.node.renewals.wake_if_idle();
         }
@@ -447,7 +444,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     /// Stages a call's writes along with the session record and reply. Returns the complete reply.
     fn write_call(
         &self,
-        term: &mut Term<'_, P>,
+        term: &mut Term<'_>,
         session: &mut OpenSession,
         call: u64,
         CallEffect { mut reply, revision_after, .. }: CallEffect,
@@ -485,7 +482,7 @@ impl<'n, P: Platform> Leader<'n, P> {
 
     fn grant(
         &self,
-        term: &mut Term<'_, P>,
+        term: &mut Term<'_>,
         order: &LeaseOrder<&[u8]>,
         owner: Option<LockOwner>,
         batch: &mut WriteBatch,
@@ -617,7 +614,7 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         if !self.node.commands.is_closed() {
             logging::warn!("{message}");
-            self.node.term_state.lock().commands_from = P::current().now().after(TRANSFER_GRACE_PERIOD);
+            self.node.term_state.lock().commands_from = Env::current().now().after(TRANSFER_GRACE_PERIOD);
             let node = self.node.clone();
             self.node.spawn("hand-over", async move {
                 // Ignore the result: if no other node takes over, this one remains the leader.
@@ -642,7 +639,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(crate) fn expire_sessions(&self) -> Result<bool> {
         let now_ms = self.term()?.state.time.now_ms();
         let before_ms = now_ms.saturating_sub(millis(self.node.cluster.memory));
-        let bytes_max = knobs::SESSION_SWEEP_BYTES.get(&P::current());
+        let bytes_max = knobs::SESSION_SWEEP_BYTES.get();
         let mut batch = WriteBatch::new();
 
         let mut walk = self.store.walk(&format::expiry_key(0, &[]), &format::expiry_key(before_ms, &[]), false)?;
@@ -667,7 +664,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             walk.next()?;
         }
 
-        let has_more = knobs::SESSION_SWEEP_BYTES.is_reached(&P::current(), batch.bytes());
+        let has_more = knobs::SESSION_SWEEP_BYTES.is_reached(batch.bytes());
         if !batch.is_empty() {
             self.term()?.write(batch, None)?;
             self.propose();

@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use aidb_engine::env::Mono;
+use aidb_env::Mono;
 
 /// While cluster time is ahead of the node clocks, it runs slow by `1 / SLEW_DIVISOR`.
 const SLEW_DIVISOR: u32 = 16;

@@ -14,10 +14,9 @@ use crate::replicated::api::command_data::{CommandWrites, Data};
 use crate::replicated::config::Command;
 use crate::replicated::storage::expiry::Unexpired;
 use crate::replicated::typed::open::OpenMaps;
-use crate::runtime::Platform;
 use aidb_engine::base::panics::message;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
+use aidb_env::{Condvar, Env, JoinHandle, Mono, Mutex, threads};
 
 /// Maximum number of stuck threads per command. Further calls to it are rejected until one returns.
 const STUCK_THREADS_MAX: usize = 3;
@@ -26,14 +25,14 @@ const STUCK_THREADS_MAX: usize = 3;
 type Effect = Result<(Vec<u8>, CommandWrites)>;
 
 /// Runs the command or query `name`, converting a panic into an error.
-pub(crate) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch::<P, T>(&|| format!("the {kind} {name:?} panicked and changed nothing"), run)
+pub(crate) fn guarded<T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch::<T>(&|| format!("the {kind} {name:?} panicked and changed nothing"), run)
 }
 
 /// Converts a panic into an error, whose message starts with a `description`.
-pub(crate) fn catch<P: Platform, T>(description: &dyn Fn() -> String, run: impl FnOnce() -> Result<T>) -> Result<T> {
-    P::catch_panic(run).unwrap_or_else(|payload| {
-        if P::is_crash(&*payload) {
+pub(crate) fn catch<T>(description: &dyn Fn() -> String, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    threads::catch_panic(run).unwrap_or_else(|payload| {
+        if threads::is_crash(&*payload) {
             resume_unwind(payload);
         }
         Err(Error::new(ErrorKind::Panicked, format!("{}: {}", description(), message(&*payload))))
@@ -41,11 +40,11 @@ pub(crate) fn catch<P: Platform, T>(description: &dyn Fn() -> String, run: impl 
 }
 
 /// A request to run a command.
-pub(crate) struct Invocation<P: Platform> {
+pub(crate) struct Invocation {
     pub(crate) name: String,
     pub(crate) command: Arc<Command>,
     pub(crate) argument: Vec<u8>,
-    pub(crate) store: TermStore<P>,
+    pub(crate) store: TermStore,
     pub(crate) maps: Arc<OpenMaps>,
     pub(crate) now_ms: u64,
     /// Keys that expired by this time are still stored and must be hidden.
@@ -54,27 +53,27 @@ pub(crate) struct Invocation<P: Platform> {
 
 /// Passes an invocation to the command thread, and its effect back to the leader.
 #[derive(Default)]
-struct Mailbox<P: Platform> {
-    invocation: Option<Invocation<P>>,
+struct Mailbox {
+    invocation: Option<Invocation>,
     effect: Option<Effect>,
 }
 
 /// The state shared with one command thread.
 #[derive(Default)]
-struct CommandThread<P: Platform> {
-    mailbox: Mutex<P, Mailbox<P>>,
-    changed: Condvar<P>,
+struct CommandThread {
+    mailbox: Mutex<Mailbox>,
+    changed: Condvar,
     is_retired: Arc<AtomicBool>,
 }
 
-impl<P: Platform> CommandThread<P> {
+impl CommandThread {
     fn serve(&self) {
         while let Some(Invocation { name, command, argument, store, maps, now_ms, hidden_ms }) = self.next() {
             let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
             let store = Unexpired::over(Arc::new(store), hidden_ms);
             let mut data = Data::new(&store, &maps, now_ms);
-            let run = || guarded::<P, _>("command", &name, || command(&mut data, &argument));
-            let reply = maps.run_callback::<P, _>(run);
+            let run = || guarded("command", &name, || command(&mut data, &argument));
+            let reply = maps.run_callback(run);
             let effect = reply.map(|reply| (reply, data.finish()));
 
             self.mailbox.lock().effect = Some(effect);
@@ -82,7 +81,7 @@ impl<P: Platform> CommandThread<P> {
         }
     }
 
-    fn next(&self) -> Option<Invocation<P>> {
+    fn next(&self) -> Option<Invocation> {
         let mut mailbox = self.mailbox.lock();
         while mailbox.invocation.is_none() && !self.is_retired.load(Ordering::SeqCst) {
             self.changed.wait(&mut mailbox);
@@ -92,13 +91,13 @@ impl<P: Platform> CommandThread<P> {
 
     /// Submits an invocation and waits for its effect. Returns `None` if `deadline` passes or the thread is retired
     /// first.
-    fn call(&self, invocation: Invocation<P>, deadline: Mono) -> Option<Effect> {
+    fn call(&self, invocation: Invocation, deadline: Mono) -> Option<Effect> {
         self.mailbox.lock().invocation = Some(invocation);
         self.changed.notify_all();
 
         let mut mailbox = self.mailbox.lock();
         while mailbox.effect.is_none() && !self.is_retired.load(Ordering::SeqCst) {
-            let remaining = deadline.since(P::current().now());
+            let remaining = deadline.since(Env::current().now());
             if remaining.is_zero() {
                 return None;
             }
@@ -115,29 +114,24 @@ impl<P: Platform> CommandThread<P> {
     }
 }
 
-struct Threads<P: Platform> {
-    current: Option<(Arc<CommandThread<P>>, P::Join)>,
+#[derive(Default)]
+struct Threads {
+    current: Option<(Arc<CommandThread>, JoinHandle)>,
     /// The running command and its start time.
     running: Option<(String, Mono)>,
     /// Commands that were abandoned and may still be running.
-    stuck: Vec<(String, Weak<CommandThread<P>>)>,
+    stuck: Vec<(String, Weak<CommandThread>)>,
     is_closed: bool,
-}
-
-impl<P: Platform> Default for Threads<P> {
-    fn default() -> Self {
-        Threads { current: None, running: None, stuck: Vec::new(), is_closed: false }
-    }
 }
 
 /// Runs commands on a replaceable thread. Only one thread may call [`run`](Self::run) at a time.
 #[derive(Default)]
-pub(crate) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
+pub(crate) struct CommandRunner(Mutex<Threads>);
 
-impl<P: Platform> CommandRunner<P> {
+impl CommandRunner {
     /// Runs a command. Returns `None` if it exceeds `timeout` or the runner is closed.
-    pub(crate) fn run(&self, invocation: Invocation<P>, timeout: Duration) -> Option<Effect> {
-        let now = P::current().now();
+    pub(crate) fn run(&self, invocation: Invocation, timeout: Duration) -> Option<Effect> {
+        let now = Env::current().now();
         let thread = match self.begin(&invocation.name, now) {
             Ok(Some(thread)) => thread,
             Ok(None) => return None,
@@ -160,7 +154,7 @@ impl<P: Platform> CommandRunner<P> {
 
     /// Marks the command as running and returns the command thread, spawning it if necessary. Returns `None` if the
     /// runner is closed.
-    fn begin(&self, name: &str, now: Mono) -> Result<Option<Arc<CommandThread<P>>>> {
+    fn begin(&self, name: &str, now: Mono) -> Result<Option<Arc<CommandThread>>> {
         let mut threads = self.0.lock();
         if threads.is_closed {
             return Ok(None);
@@ -180,7 +174,7 @@ impl<P: Platform> CommandRunner<P> {
         if threads.current.is_none() {
             let thread = Arc::new(CommandThread::default());
             let worker = thread.clone();
-            let started = P::current().spawn("aidb-commands", move || worker.serve());
+            let started = Env::current().spawn("aidb-commands", move || worker.serve());
             let spawn_error = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
             threads.current = Some((thread, started.map_err(spawn_error)?));
         }
@@ -193,7 +187,7 @@ impl<P: Platform> CommandRunner<P> {
     pub(crate) fn running(&self) -> Option<(String, Duration)> {
         let threads = self.0.lock();
         let (name, since) = threads.running.clone()?;
-        Some((name, P::current().now().since(since)))
+        Some((name, Env::current().now().since(since)))
     }
 
     /// Returns the names of abandoned commands that are still running.

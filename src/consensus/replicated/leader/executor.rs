@@ -17,10 +17,9 @@ use crate::membership::STALL_PAUSE;
 use crate::raft::Confirmation;
 use crate::replicated::format::{Answer, Attempt, Request, Verdict, encode_reply, numbered, split_number};
 use crate::replicated::node::{GROUP, MapNode};
-use crate::runtime::Platform;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Env, Mono, Mutex, NodeId};
 
 /// The session expiry interval is the session lifetime divided by this, clamped to these limits.
 const SESSION_SWEEP_DIVISOR: u32 = 4;
@@ -50,18 +49,18 @@ struct Queue {
 /// A queue of attempts served by one thread. Reads and writes use separate executors so that a slow command cannot
 /// delay reads.
 #[derive(Default)]
-pub(crate) struct Executor<P: Platform> {
-    queue: Mutex<P, Queue>,
-    filled: Condvar<P>,
+pub(crate) struct Executor {
+    queue: Mutex<Queue>,
+    filled: Condvar,
 }
 
-impl<P: Platform> Executor<P> {
+impl Executor {
     /// Queues an attempt, replacing any earlier one from the same node.
     pub(crate) fn push(&self, from: NodeId, body: Vec<u8>) {
         let mut queue = self.queue.lock();
         match queue.attempts.iter_mut().find(|queued| queued.from == from) {
             Some(earlier) => earlier.body = body,
-            None => queue.attempts.push_back(QueuedAttempt { from, body, since: P::current().now() }),
+            None => queue.attempts.push_back(QueuedAttempt { from, body, since: Env::current().now() }),
         }
         drop(queue);
         self.filled.notify_one();
@@ -79,8 +78,8 @@ impl<P: Platform> Executor<P> {
     }
 
     /// Executes attempts until closed. `runs_expiry` is set for the write executor, which also removes expired keys.
-    pub(crate) fn run(&self, node: &Arc<MapNode<P>>, runs_expiry: bool) {
-        let env = P::current();
+    pub(crate) fn run(&self, node: &Arc<MapNode>, runs_expiry: bool) {
+        let env = Env::current();
         let sweep_interval =
             (node.cluster.memory / SESSION_SWEEP_DIVISOR).clamp(SESSION_SWEEP_INTERVAL_MIN, SESSION_SWEEP_INTERVAL_MAX);
         let mut next_sweep_at = env.now().after(sweep_interval);
@@ -115,8 +114,8 @@ impl<P: Platform> Executor<P> {
 
     /// Delays the attempt from `from` during a write stall, sending progress notices so that waiting calls do not time
     /// out.
-    fn wait_out_write_stall(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
-        let env = P::current();
+    fn wait_out_write_stall(&self, node: &MapNode, from: NodeId, body: &[u8]) {
+        let env = Env::current();
         let delay = node.membership.node.engine().write_delay();
         if !delay.is_zero() {
             env.sleep(delay);
@@ -150,12 +149,12 @@ impl<P: Platform> Executor<P> {
     }
 
     /// Sends a progress notice after each turn to the nodes that have been waiting a long time.
-    fn send_progress_notices(&self, node: &MapNode<P>) {
-        let now = P::current().now();
+    fn send_progress_notices(&self, node: &MapNode) {
+        let now = Env::current().now();
         let queue = self.queue.lock();
         let mut waiting = Vec::new();
         for queued in &queue.attempts {
-            if knobs::PROGRESS_NOTICE_THRESHOLD.is_reached(&P::current(), now.since(queued.since))
+            if knobs::PROGRESS_NOTICE_THRESHOLD.is_reached(now.since(queued.since))
                 && let Some((attempt, _)) = split_number(&queued.body)
             {
                 waiting.push((queued.from, attempt));
@@ -169,14 +168,14 @@ impl<P: Platform> Executor<P> {
     }
 }
 
-fn send_queued_notice<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
+fn send_queued_notice(node: &MapNode, to: NodeId, attempt: u64) {
     if node.membership.lead(GROUP).is_some() {
         node.send_answer(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
     }
 }
 
 /// Executes an attempt sent by node `from`, and answers once a quorum has confirmed it.
-fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
+fn answer(node: &Arc<MapNode>, from: NodeId, body: &[u8]) {
     let Some(attempt) = Attempt::decode(body) else { return };
     let mut answer = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
     let Some((lead, pin)) = node.pin_lead() else {
@@ -201,7 +200,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
     let wants_index: Vec<bool> =
         attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
-    planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
+    planted!("replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
         return node.send_answer(from, answer);
     });
 

@@ -10,7 +10,6 @@ use crate::replicated::format::{USER_KEYS, is_reply_key, successor};
 use crate::replicated::knobs;
 use aidb_engine::base::Result;
 use aidb_engine::base::key::ValueKind;
-use aidb_engine::env::knob::CurrentEnv;
 use aidb_engine::lsm::WriteBatch;
 
 /// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
@@ -83,7 +82,7 @@ impl Allowance {
         let rewritten = RewrittenBatch::rewrite(&batch);
         let Err(no_space) = space_check else {
             // Rewriting many deletes as ranges could exceed the maximum entry size.
-            let is_large = knobs::REWRITTEN_BYTES_MAX.is_exceeded(&CurrentEnv, rewritten.batch.bytes());
+            let is_large = knobs::REWRITTEN_BYTES_MAX.is_exceeded(rewritten.batch.bytes());
             return Ok(if is_large { batch } else { rewritten.batch });
         };
 

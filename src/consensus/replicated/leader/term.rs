@@ -23,11 +23,10 @@ use crate::replicated::node::MapNode;
 use crate::replicated::storage::expiry::{self, ScheduleStart, stored_number};
 use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
-use crate::runtime::Platform;
 use aidb_engine::base::Result;
-use aidb_engine::env::{Mono, MutexGuard};
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, MutexGuard};
 
 /// Delay before rechecking keys that are due but not yet allowed to expire.
 const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -56,15 +55,15 @@ pub(crate) struct LateWrites<'a> {
 }
 
 /// A lock guard over the leader's per-term state, through which writes are staged.
-pub(crate) struct Term<'a, P: Platform> {
-    node: &'a MapNode<P>,
-    store: &'a TermStore<P>,
-    pub(crate) state: MutexGuard<'a, P, TermState>,
+pub(crate) struct Term<'a> {
+    node: &'a MapNode,
+    store: &'a TermStore,
+    pub(crate) state: MutexGuard<'a, TermState>,
 }
 
-impl<'a, P: Platform> Term<'a, P> {
+impl<'a> Term<'a> {
     /// Locks the state for the term of `store`, loading it on first use.
-    pub(crate) fn lock(node: &'a MapNode<P>, store: &'a TermStore<P>) -> Result<Term<'a, P>> {
+    pub(crate) fn lock(node: &'a MapNode, store: &'a TermStore) -> Result<Term<'a>> {
         let mut term = Term { node, store, state: node.term_state.lock() };
         if term.state.lead != store.lead {
             *term.state = term.load()?;
@@ -73,10 +72,10 @@ impl<'a, P: Platform> Term<'a, P> {
     }
 
     fn load(&self) -> Result<TermState> {
-        let env = P::current();
+        let env = Env::current();
         let stored_ms = stored_number(self.store, format::TIME)?.unwrap_or(0);
-        planted!(env, "replicated_time_not_stored" => let stored_ms = 0);
-        let schedule = ScheduleStart::load(&env, self.store)?;
+        planted!("replicated_time_not_stored" => let stored_ms = 0);
+        let schedule = ScheduleStart::load(self.store)?;
         let has_deadlines = schedule.due_ms() != NEVER;
         let has_provisional = has_deadlines && expiry::has_provisional(self.store)?;
 
@@ -97,8 +96,8 @@ impl<'a, P: Platform> Term<'a, P> {
         if dispute_ms.is_some() && self.node.is_alone() {
             dispute_ms = None;
         }
-        planted!(P::current(), "replicated_clock_dispute_ignored" => let dispute_ms = None);
-        ClockReading { median_ms, dispute_ms, at: P::current().now() }
+        planted!("replicated_clock_dispute_ignored" => let dispute_ms = None);
+        ClockReading { median_ms, dispute_ms, at: Env::current().now() }
     }
 
     /// Advances cluster time, unless a call is in progress.
@@ -116,7 +115,7 @@ impl<'a, P: Platform> Term<'a, P> {
 
     /// Returns `time_ms` if readers must hide keys that are due by then.
     pub(crate) fn hidden_until(&self, time_ms: u64) -> Option<u64> {
-        planted!(P::current(), "replicated_overdue_key_seen" => return None);
+        planted!("replicated_overdue_key_seen" => return None);
         self.has_due_keys(time_ms).then_some(time_ms)
     }
 
@@ -200,7 +199,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let now_ms = self.state.time.now_ms();
-        planted!(P::current(), "replicated_expiry_early" => let now_ms = now_ms + 100);
+        planted!("replicated_expiry_early" => let now_ms = now_ms + 100);
         // Expire nothing without a quorum: renewals cannot arrive, but a logged delete could still commit later.
         if !self.has_due_keys(now_ms) || !self.node.membership.has_majority() {
             return Ok(false);
@@ -216,8 +215,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut staging = Staging::new(self.store, self.rules());
-        let schedule =
-            self.state.schedule.expire(&mut staging, now_ms, knobs::EXPIRY_BATCH_BYTES.get(&P::current()))?;
+        let schedule = self.state.schedule.expire(&mut staging, now_ms, knobs::EXPIRY_BATCH_BYTES.get())?;
 
         // Store the time if due keys remain, so that readers hide them under any leader.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
@@ -234,7 +232,7 @@ impl<'a, P: Platform> Term<'a, P> {
     fn shift_provisional_batch(&mut self, jump_ms: u64) -> Result<()> {
         assert!(!self.state.is_in_call, "deadlines must not change during a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
-        let has_more = expiry::settle_provisional(&mut staging, jump_ms, knobs::EXPIRY_BATCH_BYTES.get(&P::current()))?;
+        let has_more = expiry::settle_provisional(&mut staging, jump_ms, knobs::EXPIRY_BATCH_BYTES.get())?;
         self.write(staging.batch, None)?;
 
         self.state.time.has_provisional = has_more;
@@ -251,7 +249,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut has_expired = false;
-        if !knobs::UNCOMMITTED_BYTES_MAX.is_reached(&P::current(), self.store.replica.undecided_bytes()) {
+        if !knobs::UNCOMMITTED_BYTES_MAX.is_reached(self.store.replica.undecided_bytes()) {
             has_expired = self.expire_batch()?;
         }
 
@@ -280,7 +278,7 @@ impl<'a, P: Platform> Term<'a, P> {
 
     /// Revokes the locks that earlier incarnations of `owner` left behind, and removes one batch of their keys.
     pub(crate) fn revoke_orphans(&mut self, owner: LockOwner) -> Result<()> {
-        planted!(P::current(), "replicated_live_lock_orphaned" => let owner = LockOwner { incarnation: 0, ..owner });
+        planted!("replicated_live_lock_orphaned" => let owner = LockOwner { incarnation: 0, ..owner });
         let orphans = self.state.leases.orphans(owner);
         for lease in &orphans {
             self.state.leases.end(*lease, false);
@@ -292,7 +290,7 @@ impl<'a, P: Platform> Term<'a, P> {
     /// delay the others.
     fn remove_ended_leases(&mut self) -> Result<()> {
         assert!(!self.state.is_in_call, "keys must not change during a call");
-        let bytes_max = knobs::EXPIRY_BATCH_BYTES.get(&P::current());
+        let bytes_max = knobs::EXPIRY_BATCH_BYTES.get();
         let mut batch = WriteBatch::new();
         let mut processed = 0;
         let mut unfinished = None;
@@ -318,7 +316,7 @@ impl<'a, P: Platform> Term<'a, P> {
     /// Restarts the TTLs of `leases` and returns those that have ended. The renewal counts once a majority has
     /// confirmed it.
     pub(crate) fn renew(&mut self, leases: &[u64]) -> Result<Vec<u64>> {
-        let now = P::current().now();
+        let now = Env::current().now();
         let mut ended = Vec::new();
         let mut silent = Vec::new();
         for lease in leases.iter().copied() {
@@ -348,7 +346,7 @@ impl<'a, P: Platform> Term<'a, P> {
 
     /// Handles confirmation of the probe sent at `probed_at`. Returns whether it staged a write.
     pub(crate) fn confirm_probe(&mut self, probed_at: Mono) -> Result<bool> {
-        let silences = self.state.leases.confirm(probed_at, P::current().now());
+        let silences = self.state.leases.confirm(probed_at, Env::current().now());
         if silences.is_empty() {
             return Ok(false);
         }

@@ -12,20 +12,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::cluster::ReplicaStore;
 use crate::raft::LeaderTerm;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::{Value, WriteBatch};
 use aidb_engine::store::{Position, Store, Walk};
 
 /// A store whose reads fail once the leader's term has ended.
 #[derive(Clone)]
-pub(crate) struct TermStore<E: Env> {
-    pub(crate) replica: Arc<ReplicaStore<E>>,
+pub(crate) struct TermStore {
+    pub(crate) replica: Arc<ReplicaStore>,
     pub(crate) lead: LeaderTerm,
     /// Set when the leader abandons the command that uses this store and continues with other writes.
     pub(crate) is_revoked: Option<Arc<AtomicBool>>,
 }
 
-impl<E: Env> TermStore<E> {
+impl TermStore {
     /// Returns a finished read's result if this node is still the leader in the same term.
     fn fenced<T>(&self, read: Result<T>) -> Result<T> {
         if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
@@ -36,7 +35,7 @@ impl<E: Env> TermStore<E> {
     }
 }
 
-impl<E: Env> Store for TermStore<E> {
+impl Store for TermStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.fenced(self.replica.get(key))
     }

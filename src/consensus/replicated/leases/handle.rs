@@ -11,10 +11,8 @@ use crate::replicated::client::call_queue::THROUGH_OUTAGES;
 use crate::replicated::format::{Granted, LeaseOrder, LockOwner, NO_LEASE, Operation, malformed};
 use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, Revision, Wait};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::StdEnv;
-use aidb_engine::planted;
+use aidb_env::{Env, planted};
 
 /// Minimum and maximum lease TTL.
 const TTL_MIN: Duration = Duration::from_millis(100);
@@ -59,13 +57,13 @@ impl fmt::Display for LeaseId {
 /// | is neither | no renewal was acknowledged in time. The node keeps trying, and the lease may become valid again |
 /// | [has ended](Self::has_ended) | it is never valid again. Grant a new one |
 #[must_use = "dropping a lease revokes it"]
-pub struct Lease<P: Platform = StdEnv> {
+pub struct Lease {
     /// A handle with no deadline or memory limit, so that revocations are never rejected.
-    calls: AsyncReplicated<P>,
-    pub(crate) held_lease: Arc<HeldLease<P>>,
+    calls: AsyncReplicated,
+    pub(crate) held_lease: Arc<HeldLease>,
 }
 
-impl<P: Platform> Lease<P> {
+impl Lease {
     /// Returns the lease ID, which is used to attach keys.
     pub fn id(&self) -> LeaseId {
         LeaseId(self.held_lease.lease)
@@ -89,7 +87,7 @@ impl<P: Platform> Lease<P> {
 
     /// Waits until the lease is no longer [valid](Self::is_valid), which happens a tenth of its TTL before any leader
     /// can expire it.
-    pub fn lost(&self) -> Wait<'static, (), P> {
+    pub fn lost(&self) -> Wait<'static, ()> {
         let shared = self.calls.shared.clone();
         let held_lease = self.held_lease.clone();
         Wait::new(async move {
@@ -104,7 +102,7 @@ impl<P: Platform> Lease<P> {
     }
 
     /// Waits until the lease [has ended](Self::has_ended).
-    pub fn ended(&self) -> Wait<'static, (), P> {
+    pub fn ended(&self) -> Wait<'static, ()> {
         let held_lease = self.held_lease.clone();
         Wait::new(async move { held_lease.changed.until(|| held_lease.has_ended()).await })
     }
@@ -119,7 +117,7 @@ impl<P: Platform> Lease<P> {
     }
 
     /// Starts a [`close`](Self::close).
-    pub fn close_async(self) -> Call<(), P> {
+    pub fn close_async(self) -> Call<()> {
         self.calls.shared.keeper.release(self.held_lease.lease);
         revoke_with_retries(&self.calls, self.held_lease.lease)
     }
@@ -132,7 +130,7 @@ impl<P: Platform> Lease<P> {
 
     /// Returns the lease once it is valid, which it is not initially if the grant was delayed, for example by an
     /// election.
-    pub(crate) async fn when_valid(self) -> Result<Lease<P>> {
+    pub(crate) async fn when_valid(self) -> Result<Lease> {
         let shared = &self.calls.shared;
         let time = shared.cluster.timeout;
         let is_valid = tokio::select! {
@@ -149,7 +147,7 @@ impl<P: Platform> Lease<P> {
     }
 }
 
-impl<P: Platform> Drop for Lease<P> {
+impl Drop for Lease {
     fn drop(&mut self) {
         let was_renewing = self.calls.shared.keeper.release(self.held_lease.lease);
         if was_renewing {
@@ -158,15 +156,15 @@ impl<P: Platform> Drop for Lease<P> {
     }
 }
 
-impl<P: Platform> fmt::Debug for Lease<P> {
+impl fmt::Debug for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lease").field("id", &self.id()).field("ttl", &self.held_lease.ttl).finish_non_exhaustive()
     }
 }
 
 /// A newly granted lease and, for a lock, its queue position.
-pub(crate) struct NewLease<P: Platform> {
-    pub(crate) lease: Lease<P>,
+pub(crate) struct NewLease {
+    pub(crate) lease: Lease,
     pub(crate) granted: Granted,
     pub(crate) revision: Revision,
 }
@@ -197,13 +195,13 @@ fn grant_request(ttl: Duration, lock: Option<&LockOrder>, owner: Option<LockOwne
 
 /// Starts granting a lease, yielding `None` if the lock is not free. Renewals start when the reply arrives, and the
 /// lease is revoked if nobody takes the result.
-pub(crate) fn begin_grant<P: Platform>(
-    calls: &AsyncReplicated<P>,
+pub(crate) fn begin_grant(
+    calls: &AsyncReplicated,
     ttl: Duration,
     lock: Option<&LockOrder>,
-) -> impl Future<Output = Result<Option<NewLease<P>>>> + Send + use<P> {
+) -> impl Future<Output = Result<Option<NewLease>>> + Send + use<> {
     let unlimited = calls.without_limits();
-    let requested_at = P::current().uptime();
+    let requested_at = Env::current().uptime();
     let keep = move |reply: Option<Vec<u8>>| {
         let Some(reply) = reply else { return Ok(None) };
         let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
@@ -212,7 +210,7 @@ pub(crate) fn begin_grant<P: Platform>(
     };
 
     let owner = if lock.is_some() { calls.shared.ownership.owner() } else { Ok(None) };
-    planted!(P::current(), "replicated_plain_lease_orphaned" => let owner = calls.shared.ownership.owner());
+    planted!("replicated_plain_lease_orphaned" => let owner = calls.shared.ownership.owner());
 
     // The call keeps running if the caller gives up, because the lease ID in its reply is needed to revoke the lease.
     // Otherwise the lease would block the lock until it expired.
@@ -249,9 +247,9 @@ pub(crate) fn begin_grant<P: Platform>(
 }
 
 /// Cancels the call on drop, unless it has already been sent.
-struct CancelOnDrop<T, P: Platform>(Call<T, P>);
+struct CancelOnDrop<T>(Call<T>);
 
-impl<T, P: Platform> Drop for CancelOnDrop<T, P> {
+impl<T> Drop for CancelOnDrop<T> {
     fn drop(&mut self) {
         self.0.cancel();
     }

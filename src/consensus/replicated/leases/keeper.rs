@@ -19,10 +19,9 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
 use crate::replicated::sync::clock::ClockReading;
 use crate::replicated::sync::wakeup::Wakeup;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep_until};
-use aidb_engine::env::{Mono, Mutex, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, Mutex, NodeId};
 
 /// Divisor of the TTL that gives the holder's safety margin, which covers clock drift and stopping its work.
 const MARGIN_DIVISOR: u32 = 10;
@@ -33,23 +32,23 @@ const GRID_DIVISOR: u32 = 12;
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// The holder's view of a lease.
-pub(crate) struct HeldLease<P: Platform> {
+pub(crate) struct HeldLease {
     pub(crate) lease: u64,
     pub(crate) ttl: Duration,
-    /// A reading of [`Env::uptime`](aidb_engine::env::Env::uptime), which keeps running while the machine is suspended.
+    /// A reading of [`Env::uptime`](aidb_env::Env::uptime), which keeps running while the machine is suspended.
     valid_until: AtomicU64,
     has_ended: AtomicBool,
     /// Signaled when the lease is renewed or ends.
-    pub(crate) changed: Wakeup<P>,
+    pub(crate) changed: Wakeup,
 }
 
-impl<P: Platform> HeldLease<P> {
+impl HeldLease {
     /// Returns how much longer the lease is guaranteed to be valid.
     pub(crate) fn remaining(&self) -> Duration {
         if self.has_ended() {
             return Duration::ZERO;
         }
-        Mono(self.valid_until.load(Ordering::SeqCst)).since(P::current().uptime())
+        Mono(self.valid_until.load(Ordering::SeqCst)).since(Env::current().uptime())
     }
 
     pub(crate) fn is_valid(&self) -> bool {
@@ -64,7 +63,7 @@ impl<P: Platform> HeldLease<P> {
     /// sent.
     fn extend(&self, sent_at: Mono) {
         let validity = self.ttl - self.ttl / MARGIN_DIVISOR;
-        planted!(P::current(), "replicated_holder_trusts_too_long" => let validity = 4 * self.ttl);
+        planted!("replicated_holder_trusts_too_long" => let validity = 4 * self.ttl);
         self.valid_until.fetch_max(sent_at.after(validity).0, Ordering::SeqCst);
         self.changed.notify();
     }
@@ -84,15 +83,15 @@ struct SentRenewal {
 }
 
 #[derive(Default)]
-struct KeeperState<P: Platform> {
+struct KeeperState {
     /// The leases with their next renewal times, and an index ordered by those times.
-    held_leases: BTreeMap<u64, (Arc<HeldLease<P>>, Mono)>,
+    held_leases: BTreeMap<u64, (Arc<HeldLease>, Mono)>,
     by_due_time: BTreeSet<(Mono, u64)>,
     sent: VecDeque<SentRenewal>,
     is_closed: bool,
 }
 
-impl<P: Platform> KeeperState<P> {
+impl KeeperState {
     fn schedule(&mut self, lease: u64, at: Mono) {
         if let Some((_, due)) = self.held_leases.get_mut(&lease) {
             self.by_due_time.remove(&(*due, lease));
@@ -101,7 +100,7 @@ impl<P: Platform> KeeperState<P> {
         }
     }
 
-    fn remove(&mut self, lease: u64) -> Option<Arc<HeldLease<P>>> {
+    fn remove(&mut self, lease: u64) -> Option<Arc<HeldLease>> {
         let (held_lease, due) = self.held_leases.remove(&lease)?;
         self.by_due_time.remove(&(due, lease));
         Some(held_lease)
@@ -127,22 +126,22 @@ struct LeaderRoute {
     connection: Option<u64>,
 }
 
-fn current_route<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
+fn current_route(shared: &Shared) -> Option<LeaderRoute> {
     let (node, leader) = shared.leader()?;
     Some(LeaderRoute { leader, term: node.membership.node.term(GROUP), connection: node.connection(leader) })
 }
 
 /// Tracks a handle's leases and schedules their renewals.
 #[derive(Default)]
-pub(crate) struct LeaseKeeper<P: Platform> {
-    state: Mutex<P, KeeperState<P>>,
+pub(crate) struct LeaseKeeper {
+    state: Mutex<KeeperState>,
     /// Signaled when the next renewal moves to an earlier time.
     rescheduled: Changes,
 }
 
-impl<P: Platform> LeaseKeeper<P> {
+impl LeaseKeeper {
     /// Starts renewing a lease. `requested_at` is the uptime when the lease was requested.
-    pub(crate) fn keep(&self, lease: u64, ttl: Duration, requested_at: Mono) -> Arc<HeldLease<P>> {
+    pub(crate) fn keep(&self, lease: u64, ttl: Duration, requested_at: Mono) -> Arc<HeldLease> {
         let held_lease = Arc::new(HeldLease {
             lease,
             ttl,
@@ -152,7 +151,7 @@ impl<P: Platform> LeaseKeeper<P> {
         });
         held_lease.extend(requested_at);
 
-        let env = P::current();
+        let env = Env::current();
         let now = env.now();
         // Validity is measured from the request, so renew immediately if the grant was slow.
         let waited = env.uptime().since(requested_at);
@@ -197,9 +196,9 @@ impl<P: Platform> LeaseKeeper<P> {
     }
 
     /// Sends renewals as they become due. Never returns.
-    pub(crate) async fn run(&self, shared: &Shared<P>) {
+    pub(crate) async fn run(&self, shared: &Shared) {
         // Start at a random number, because answers addressed to a previous process may still arrive.
-        let mut attempt = P::current().rand_u64();
+        let mut attempt = Env::current().rand_u64();
         let mut route = None;
 
         loop {
@@ -229,7 +228,7 @@ impl<P: Platform> LeaseKeeper<P> {
                 biased;
                 () = rerouted => {}
                 () = self.rescheduled.until(|| self.state.lock().next_due().is_some_and(|next| next < due)) => {}
-                () = sleep_until(ClockReading::<P>::take().instant_of(due)) => {}
+                () = sleep_until(ClockReading::take().instant_of(due)) => {}
             }
         }
     }
@@ -244,15 +243,15 @@ impl<P: Platform> LeaseKeeper<P> {
     }
 
     /// Sends one batch of due renewals. Returns false if none are due.
-    fn send_due(&self, node: &MapNode<P>, leader: NodeId, attempt: u64) -> bool {
-        let env = P::current();
+    fn send_due(&self, node: &MapNode, leader: NodeId, attempt: u64) -> bool {
+        let env = Env::current();
         let now = env.now();
         let sent_at = env.uptime();
 
         let mut state = self.state.lock();
-        let due = state.by_due_time.range(..=(now, u64::MAX)).take(knobs::MESSAGE_LEASES_MAX.get(&env));
+        let due = state.by_due_time.range(..=(now, u64::MAX)).take(knobs::MESSAGE_LEASES_MAX.get());
         let leases: Vec<u64> = due.map(|(_, lease)| *lease).collect();
-        knobs::MESSAGE_LEASES_MAX.record(&env, leases.len() == knobs::MESSAGE_LEASES_MAX.get(&env));
+        knobs::MESSAGE_LEASES_MAX.record(leases.len() == knobs::MESSAGE_LEASES_MAX.get());
         if leases.is_empty() {
             return false;
         }
@@ -266,7 +265,7 @@ impl<P: Platform> LeaseKeeper<P> {
         let mut body = Attempt::head(attempt, NO_SESSION, 0);
         body.extend(Lookup::Renewal(leases.clone()).request());
 
-        if knobs::RENEWALS_IN_FLIGHT_MAX.is_reached(&env, state.sent.len()) {
+        if knobs::RENEWALS_IN_FLIGHT_MAX.is_reached(state.sent.len()) {
             state.sent.pop_front();
         }
         state.sent.push_back(SentRenewal { attempt, sent_at, leases });
@@ -283,7 +282,7 @@ impl<P: Platform> LeaseKeeper<P> {
         let sent = state.sent.remove(at).expect("the position was just found");
 
         let Some(ended) = ended_leases(answer) else {
-            let retry_at = P::current().now().after(RETRY_DELAY);
+            let retry_at = Env::current().now().after(RETRY_DELAY);
             for lease in sent.leases {
                 state.schedule(lease, retry_at);
             }

@@ -16,11 +16,9 @@ use super::waiters::PROBE_INTERVAL;
 use crate::replicated::api::command_data::checked;
 use crate::replicated::format::{self, NO_LEASE, queue_key, queue_prefix};
 use crate::replicated::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// Delay before a waiter retries a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -52,11 +50,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// [revoke](crate::replicated::Replicated::revoke) `LeaseId(holder.token)`. A live holder normally finds out within a
 /// third of the TTL.
 #[must_use = "dropping a lock releases it"]
-pub struct Lock<P: Platform = StdEnv> {
-    lease: Lease<P>,
+pub struct Lock {
+    lease: Lease,
 }
 
-impl<P: Platform> Lock<P> {
+impl Lock {
     /// Returns the fencing token. Each later holder has a higher one, so a store can refuse a token below the highest
     /// that it has seen.
     pub fn token(&self) -> u64 {
@@ -71,7 +69,7 @@ impl<P: Platform> Lock<P> {
     }
 
     /// Waits until the lock may have been lost, which happens before any other handle can acquire it.
-    pub fn lost(&self) -> Wait<'static, (), P> {
+    pub fn lost(&self) -> Wait<'static, ()> {
         self.lease.lost()
     }
 
@@ -82,7 +80,7 @@ impl<P: Platform> Lock<P> {
     }
 
     /// Returns the lock's lease. Keys attached to it are deleted before the next holder acquires the lock.
-    pub fn lease(&self) -> &Lease<P> {
+    pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
@@ -95,23 +93,19 @@ impl<P: Platform> Lock<P> {
     }
 
     /// Starts an [`unlock`](Self::unlock).
-    pub fn unlock_async(self) -> Call<(), P> {
+    pub fn unlock_async(self) -> Call<()> {
         self.lease.close_async()
     }
 }
 
-impl<P: Platform> fmt::Debug for Lock<P> {
+impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock").field("token", &self.token()).finish_non_exhaustive()
     }
 }
 
 /// Takes a lock if its queue is empty.
-pub(crate) fn try_acquire<P: Platform>(
-    calls: &AsyncReplicated<P>,
-    name: &[u8],
-    ttl: Duration,
-) -> Wait<'static, Result<Option<Lock<P>>>, P> {
+pub(crate) fn try_acquire(calls: &AsyncReplicated, name: &[u8], ttl: Duration) -> Wait<'static, Result<Option<Lock>>> {
     let order = LockOrder { name: name.to_vec(), value: Vec::new(), only_if_free: true };
     let granting = begin_grant(calls, ttl, Some(&order));
     calls.within_deadline(async move {
@@ -121,12 +115,12 @@ pub(crate) fn try_acquire<P: Platform>(
 }
 
 /// Joins a lock's queue and waits to reach the front.
-pub(crate) fn acquire<P: Platform>(
-    calls: &AsyncReplicated<P>,
+pub(crate) fn acquire(
+    calls: &AsyncReplicated,
     name: &[u8],
     value: &[u8],
     ttl: Duration,
-) -> Wait<'static, Result<Lock<P>>, P> {
+) -> Wait<'static, Result<Lock>> {
     // A lagging node would not notice its turn, so it polls for a free lock instead of joining the queue.
     let only_if_free = calls.shared.waiters.is_lagging();
     let mut order = LockOrder { name: name.to_vec(), value: value.to_vec(), only_if_free };
@@ -165,7 +159,7 @@ pub(crate) fn acquire<P: Platform>(
 }
 
 /// Sleeps after a transient error, and propagates any other.
-async fn back_off<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Result<()> {
+async fn back_off(calls: &AsyncReplicated, error: Error) -> Result<()> {
     if let Some(failure) = calls.shared.failure() {
         return Err(failure);
     }
@@ -177,7 +171,7 @@ async fn back_off<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Resu
 }
 
 /// Waits until `waiter` holds the lock. Returns false if its lease ends first.
-async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<bool> {
+async fn await_turn(calls: &AsyncReplicated, name: &[u8], waiter: &NewLease) -> Result<bool> {
     if waiter.granted.previous == NO_LEASE {
         return Ok(waiter.lease.settled().await);
     }
@@ -192,14 +186,14 @@ async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter
 }
 
 /// Completes when the waiter is at the front of the queue.
-async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
+async fn await_queue_front(calls: &AsyncReplicated, name: &[u8], waiter: &NewLease) -> Result<()> {
     let earlier = (waiter.granted.first, waiter.granted.lease);
     let mut previous = waiter.granted.previous;
     let mut revision = waiter.revision;
 
     while previous != NO_LEASE {
         await_change(calls, queue_key(name, previous), revision).await?;
-        planted!(P::current(), "replicated_lock_jumps_queue" => break);
+        planted!("replicated_lock_jumps_queue" => break);
 
         // The previous waiter may have given up while earlier ones still wait.
         let find_predecessor = |view: View| {
@@ -222,7 +216,7 @@ async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
 }
 
 /// Waits until a store key under `prefix` may have changed since revision `after`.
-async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, after: Revision) -> Result<()> {
+async fn await_change(calls: &AsyncReplicated, prefix: Vec<u8>, after: Revision) -> Result<()> {
     match Watch::of_group_prefix(calls.shared.clone(), prefix, after).recv().await {
         Ok(_) => Ok(()),
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
@@ -258,13 +252,13 @@ pub struct Elected {
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Election<P: Platform = StdEnv> {
-    calls: AsyncReplicated<P>,
+pub struct Election {
+    calls: AsyncReplicated,
     name: Vec<u8>,
 }
 
-impl<P: Platform> Election<P> {
-    pub(crate) fn new(calls: AsyncReplicated<P>, name: &[u8]) -> Election<P> {
+impl Election {
+    pub(crate) fn new(calls: AsyncReplicated, name: &[u8]) -> Election {
         Election { calls, name: name.to_vec() }
     }
 
@@ -273,7 +267,7 @@ impl<P: Platform> Election<P> {
     ///
     /// # Errors
     /// Same as [`Replicated::lock`](crate::replicated::Replicated::lock).
-    pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
+    pub fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock>> {
         acquire(&self.calls, &self.name, value.as_ref(), ttl)
     }
 
@@ -281,7 +275,7 @@ impl<P: Platform> Election<P> {
     ///
     /// # Errors
     /// Same as [`Replicated::snapshot`](crate::replicated::Replicated::snapshot).
-    pub fn leader(&self) -> Wait<'static, Result<Option<Elected>>, P> {
+    pub fn leader(&self) -> Wait<'static, Result<Option<Elected>>> {
         let viewing = self.calls.snapshot();
         let name = self.name.clone();
         Wait::new(async move { leader_in(&viewing.await?, &name) })
@@ -291,7 +285,7 @@ impl<P: Platform> Election<P> {
     ///
     /// # Errors
     /// Fails if the node stops or the [deadline](AsyncReplicated::with_timeout) passes. Outages only delay the result.
-    pub fn next_leader(&self, known: Option<&Elected>) -> Wait<'static, Result<Option<Elected>>, P> {
+    pub fn next_leader(&self, known: Option<&Elected>) -> Wait<'static, Result<Option<Elected>>> {
         let calls = self.calls.without_limits();
         let name = self.name.clone();
         let known = known.map(|leader| leader.token);
@@ -324,7 +318,7 @@ fn leader_in(view: &View, name: &[u8]) -> Result<Option<Elected>> {
     Ok(Some(Elected { value: walk.value()?.into(), token }))
 }
 
-impl<P: Platform> fmt::Debug for Election<P> {
+impl fmt::Debug for Election {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Election").field("name", &self.name.escape_ascii().to_string()).finish_non_exhaustive()
     }

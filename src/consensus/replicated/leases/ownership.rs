@@ -23,11 +23,10 @@ use std::time::Duration;
 use crate::replicated::AsyncReplicated;
 use crate::replicated::format::{LockOwner, Lookup, decode_leases, malformed};
 use crate::replicated::node::MapNode;
-use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::{Disk, Mutex};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{DirLock, Mutex};
 
 /// The subdirectory that holds the file lock.
 const LOCK_DIR: &str = "node.lock";
@@ -37,18 +36,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Delay between attempts to claim the directory. Lock calls fail during it, so it is short.
 pub(crate) const CLAIM_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-struct Claim<P: Platform> {
+struct Claim {
     owner: LockOwner,
     is_restart: bool,
-    _file_lock: <P::Disk as Disk>::DirLock,
+    _file_lock: DirLock,
 }
 
 #[derive(Default)]
-enum State<P: Platform> {
+enum State {
     /// The node is closed.
     #[default]
     Unclaimed,
-    Claimed(Claim<P>),
+    Claimed(Claim),
     /// Another handle of the directory is alive. Naming an owner would revoke its locks, so this one's have none.
     Contended,
     Failed(Error),
@@ -56,11 +55,11 @@ enum State<P: Platform> {
 
 /// A handle's exclusive claim to its directory. Without one, it revokes no orphans.
 #[derive(Default)]
-pub(crate) struct Ownership<P: Platform>(Mutex<P, State<P>>);
+pub(crate) struct Ownership(Mutex<State>);
 
-impl<P: Platform> Ownership<P> {
+impl Ownership {
     /// Claims `dir` each time that `node` has been opened in it. Returns false if the caller must try again. Blocks.
-    pub(crate) fn claim(&self, dir: &Path, node: &MapNode<P>) -> bool {
+    pub(crate) fn claim(&self, dir: &Path, node: &MapNode) -> bool {
         let directory = node.membership.node.identity();
         let is_first_attempt = match &mut *self.0.lock() {
             State::Claimed(claim) => {
@@ -112,8 +111,8 @@ impl<P: Platform> Ownership<P> {
     }
 
     /// Asks the leader for this node's orphans and schedules their revocation.
-    pub(crate) async fn revoke_orphans(&self, calls: &AsyncReplicated<P>) {
-        planted!(P::current(), "replicated_orphans_kept" => return);
+    pub(crate) async fn revoke_orphans(&self, calls: &AsyncReplicated) {
+        planted!("replicated_orphans_kept" => return);
         let shared = &calls.shared;
         let calls = calls.with_timeout(LOOKUP_TIMEOUT);
         let decode = |reply: Option<Vec<u8>>| {
@@ -133,7 +132,7 @@ impl<P: Platform> Ownership<P> {
             {
                 return shared.revocations.schedule(orphans);
             }
-            sleep::<P>(RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -17,9 +17,8 @@ use crate::raft::{Confirmation, LeadPin, LeaderTerm};
 use crate::replicated::format::{Answer, Attempt, Lookup, Request, Verdict, encode_leases, encode_reply};
 use crate::replicated::leader::calls::Leader;
 use crate::replicated::node::{GROUP, MapNode};
-use crate::runtime::Platform;
 use aidb_engine::base::Result;
-use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
+use aidb_env::{Condvar, Env, Mono, Mutex, NodeId};
 
 /// Retry delay after a store error or a failed probe.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -44,12 +43,12 @@ struct RenewalInbox {
 
 /// The lease thread's inbox of renewals and probe results.
 #[derive(Default)]
-pub(crate) struct Renewals<P: Platform> {
-    inbox: Mutex<P, RenewalInbox>,
-    filled: Condvar<P>,
+pub(crate) struct Renewals {
+    inbox: Mutex<RenewalInbox>,
+    filled: Condvar,
 }
 
-impl<P: Platform> Renewals<P> {
+impl Renewals {
     fn update(&self, update: impl FnOnce(&mut RenewalInbox)) {
         update(&mut self.inbox.lock());
         self.filled.notify_one();
@@ -58,7 +57,7 @@ impl<P: Platform> Renewals<P> {
     /// Queues a renewal attempt.
     pub(crate) fn push(&self, from: NodeId, attempt: Vec<u8>) {
         self.update(|inbox| {
-            if knobs::RENEWALS_QUEUED_MAX.is_reached(&P::current(), inbox.attempts.len()) {
+            if knobs::RENEWALS_QUEUED_MAX.is_reached(inbox.attempts.len()) {
                 inbox.attempts.pop_front();
             }
             inbox.attempts.push_back((from, attempt));
@@ -99,7 +98,7 @@ impl<P: Platform> Renewals<P> {
     }
 
     /// Runs the lease thread until the inbox is closed.
-    pub(crate) fn run(&self, node: &Arc<MapNode<P>>) {
+    pub(crate) fn run(&self, node: &Arc<MapNode>) {
         let mut in_flight: Option<Probe> = None;
         let mut wait = None;
 
@@ -133,8 +132,8 @@ impl<P: Platform> Renewals<P> {
 }
 
 /// Applies a `confirmed` probe and sends the next one if it is due. If it is not due yet, returns how long to wait.
-fn drive_probes<P: Platform>(
-    node: &Arc<MapNode<P>>,
+fn drive_probes(
+    node: &Arc<MapNode>,
     (lead, pin): (LeaderTerm, LeadPin),
     confirmed: Option<Probe>,
     in_flight: &mut Option<Probe>,
@@ -158,7 +157,7 @@ fn drive_probes<P: Platform>(
     }
 
     let Some(probe_at) = probe_at else { return Ok(None) };
-    let now = P::current().now();
+    let now = Env::current().now();
     if in_flight.is_some() {
         return Ok(None);
     }
@@ -178,7 +177,7 @@ fn drive_probes<P: Platform>(
 }
 
 /// Renews the leases listed in an attempt, and answers once a quorum has confirmed this leader.
-fn answer_renewal<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
+fn answer_renewal(node: &Arc<MapNode>, from: NodeId, body: &[u8]) {
     let Some(attempt) = Attempt::decode(body) else { return };
     let [Request::Get(key)] = attempt.requests[..] else { return };
     let Some(Lookup::Renewal(leases)) = Lookup::decode(key) else { return };

@@ -11,29 +11,28 @@ use std::time::Duration;
 use crate::replicated::client::call_queue::THROUGH_OUTAGES;
 use crate::replicated::format::Operation;
 use crate::replicated::{AsyncReplicated, Call};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
-use aidb_engine::env::Mutex;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 
 /// Minimum interval between batches of revocations, which limits the retries against a leader whose disk is full.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// The leases that are waiting for a revoke call.
 #[derive(Default)]
-pub(crate) struct Revocations<P: Platform> {
-    pending: Mutex<P, Vec<u64>>,
+pub(crate) struct Revocations {
+    pending: Mutex<Vec<u64>>,
     scheduled: Changes,
 }
 
-impl<P: Platform> Revocations<P> {
+impl Revocations {
     pub(crate) fn schedule(&self, leases: impl IntoIterator<Item = u64>) {
         self.pending.lock().extend(leases);
         self.scheduled.notify();
     }
 
     /// Revokes the scheduled leases. Never completes.
-    pub(crate) async fn run(&self, calls: &AsyncReplicated<P>) {
+    pub(crate) async fn run(&self, calls: &AsyncReplicated) {
         let calls = calls.with_timeout(THROUGH_OUTAGES);
         loop {
             self.scheduled.until(|| !self.pending.lock().is_empty()).await;
@@ -41,19 +40,19 @@ impl<P: Platform> Revocations<P> {
             for lease in leases {
                 drop(revoke_with_retries(&calls, lease));
             }
-            sleep::<P>(ROUND_PAUSE).await;
+            sleep(ROUND_PAUSE).await;
         }
     }
 }
 
 /// Starts revoking a lease. If the returned call fails, the revocation continues in the background.
-pub(crate) fn revoke_with_retries<P: Platform>(calls: &AsyncReplicated<P>, lease: u64) -> Call<(), P> {
+pub(crate) fn revoke_with_retries(calls: &AsyncReplicated, lease: u64) -> Call<()> {
     let shared = calls.shared.clone();
     let request = Operation::<&[u8]>::Revoke(lease).request();
     calls.enqueue(&calls.shared.writes, request, 0, move |reply, charge, promise| {
         drop(charge);
         let needs_retry = reply.is_err();
-        planted!(P::current(), "replicated_unlock_not_retried" => let needs_retry = false);
+        planted!("replicated_unlock_not_retried" => let needs_retry = false);
         if needs_retry {
             shared.revocations.schedule([lease]);
         }

@@ -8,7 +8,6 @@
 //! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/workloads/src/check/replicated.rs`.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,10 +20,10 @@ use crate::replicated::format::{
 };
 use crate::replicated::storage::expiry::{leading_number, stored_number};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
 use aidb_engine::store::Store;
+use aidb_env::Env;
+use aidb_env::planted;
 
 /// Reads the record stored for each lease in a key range.
 fn records_by_lease<T>(
@@ -48,10 +47,10 @@ fn ttl_and_owner(record: &[u8]) -> Result<(u64, Option<LockOwner>)> {
 }
 
 /// Reads the leases for a new leader.
-pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTable> {
+pub(crate) fn load_leases(env: &Env, store: &dyn Store) -> Result<LeaseTable> {
     let leases = records_by_lease(store, LEASE_KEYS, ttl_and_owner)?;
     let silences = records_by_lease(store, SILENCE_KEYS, leading_number)?;
-    planted!(env, "replicated_silence_forgotten" => let silences = BTreeMap::new());
+    planted!("replicated_silence_forgotten" => let silences = BTreeMap::new());
 
     let now = env.now();
     let mut table = LeaseTable::default();
@@ -63,9 +62,9 @@ pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTabl
 
         let ttl = Duration::from_millis(ttl_ms);
         let silence = silences.get(&lease).copied().map(Duration::from_millis);
-        planted!(env, "replicated_lease_not_restarted" => let silence = Some(2 * ttl));
+        planted!("replicated_lease_not_restarted" => let silence = Some(2 * ttl));
         table.inherit(lease, ttl, silence, now);
-        planted!(env, "replicated_lock_owner_not_loaded" => continue);
+        planted!("replicated_lock_owner_not_loaded" => continue);
         table.set_owner(lease, owner);
     }
     Ok(table)
@@ -103,7 +102,7 @@ impl LastHolders {
                 granted.previous = queued(store, name, (holder, lease), true)?.unwrap_or(holder);
             }
 
-            if knobs::HOLDERS_MAX.is_reached(&CurrentEnv, self.0.len()) {
+            if knobs::HOLDERS_MAX.is_reached(self.0.len()) {
                 self.0.clear();
             }
             self.0.insert(name.to_vec(), granted.first);

@@ -15,12 +15,11 @@
 //!   `replicated_silence_forgotten`.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::replicated::format::LockOwner;
-use aidb_engine::env::Mono;
+use aidb_env::Mono;
 
 /// Maximum and minimum interval between probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -175,7 +174,7 @@ impl LeaseTable {
     /// Records that a majority confirmed the probe sent at `probed_at`. Expires the leases due by then, and returns the
     /// silences to store.
     pub(crate) fn confirm(&mut self, probed_at: Mono, now: Mono) -> Vec<(u64, Duration)> {
-        if knobs::PROBE_GAP_MAX.is_exceeded(&CurrentEnv, now.since(self.confirmed_at)) {
+        if knobs::PROBE_GAP_MAX.is_exceeded(now.since(self.confirmed_at)) {
             self.restart_all(now);
         }
         self.confirmed_at = now;
@@ -183,7 +182,7 @@ impl LeaseTable {
         let mut silences = Vec::new();
         for handled in 0.. {
             let Some(&(due, lease)) = self.schedule.first() else { break };
-            if due > probed_at || knobs::PROBE_LEASES_MAX.is_reached(&CurrentEnv, handled) {
+            if due > probed_at || knobs::PROBE_LEASES_MAX.is_reached(handled) {
                 break;
             }
 
@@ -206,7 +205,7 @@ impl LeaseTable {
     /// Restarts every TTL after a gap. The start of the gap counts as silence, so that leases expire even with slow
     /// disks.
     fn restart_all(&mut self, now: Mono) {
-        let counted_until = self.confirmed_at.after(knobs::PROBE_GAP_MAX.get(&CurrentEnv));
+        let counted_until = self.confirmed_at.after(knobs::PROBE_GAP_MAX.get());
         for timer in self.leases.values_mut() {
             timer.earlier_silence += counted_until.since(timer.since);
             // A lease that has used up its silence keeps its past deadline, and ends with this probe.

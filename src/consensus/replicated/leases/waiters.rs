@@ -16,11 +16,10 @@ use crate::replicated::format::Request;
 use crate::replicated::storage::expiry::leading_number;
 use crate::replicated::supervisor::Shared;
 use crate::replicated::{AsyncReplicated, HealthState};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
 use aidb_engine::base::{Result, logging};
-use aidb_engine::env::Mutex;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Closing the handle waits for a probe, so its timeout is short.
@@ -36,32 +35,32 @@ struct State {
 
 /// The lock waiters on one node.
 #[derive(Default)]
-pub(crate) struct LockWaiters<P: Platform> {
-    state: Mutex<P, State>,
+pub(crate) struct LockWaiters {
+    state: Mutex<State>,
     registered: Changes,
 }
 
 /// Allows a waiter's lease to be withdrawn, until this is dropped.
-pub(crate) struct RegisteredWaiter<'w, P: Platform> {
-    waiters: &'w LockWaiters<P>,
+pub(crate) struct RegisteredWaiter<'w> {
+    waiters: &'w LockWaiters,
     lease: u64,
 }
 
-impl<P: Platform> RegisteredWaiter<'_, P> {
+impl RegisteredWaiter<'_> {
     /// Turns the waiter into a holder, which is never withdrawn. Returns false if it is too late for that.
     pub(crate) fn promote(self) -> bool {
         self.waiters.state.lock().queued.remove(&self.lease)
     }
 }
 
-impl<P: Platform> Drop for RegisteredWaiter<'_, P> {
+impl Drop for RegisteredWaiter<'_> {
     fn drop(&mut self) {
         self.waiters.state.lock().queued.remove(&self.lease);
     }
 }
 
-impl<P: Platform> LockWaiters<P> {
-    pub(crate) fn register(&self, lease: u64) -> RegisteredWaiter<'_, P> {
+impl LockWaiters {
+    pub(crate) fn register(&self, lease: u64) -> RegisteredWaiter<'_> {
         self.state.lock().queued.insert(lease);
         self.registered.notify();
         RegisteredWaiter { waiters: self, lease }
@@ -77,14 +76,14 @@ impl<P: Platform> LockWaiters<P> {
     }
 
     /// Monitors the replica's lag. Never completes.
-    pub(crate) async fn run(&self, calls: &AsyncReplicated<P>) {
+    pub(crate) async fn run(&self, calls: &AsyncReplicated) {
         let shared = &calls.shared;
         let mut indexes = VecDeque::new();
         let mut hung_probes = 0;
 
         loop {
             self.registered.until(|| self.needs_probes()).await;
-            sleep::<P>(PROBE_INTERVAL).await;
+            sleep(PROBE_INTERVAL).await;
             if !self.needs_probes() || shared.leader().is_none() {
                 continue;
             }
@@ -99,8 +98,8 @@ impl<P: Platform> LockWaiters<P> {
         }
     }
 
-    fn set_lagging(&self, shared: &Shared<P>, is_lagging: bool) {
-        planted!(P::current(), "replicated_lagging_waiter_stays" => return);
+    fn set_lagging(&self, shared: &Shared, is_lagging: bool) {
+        planted!("replicated_lagging_waiter_stays" => return);
         let mut state = self.state.lock();
         state.is_lagging = is_lagging;
         if !is_lagging || state.queued.is_empty() {
@@ -117,11 +116,11 @@ impl<P: Platform> LockWaiters<P> {
     }
 }
 
-async fn leader_index<P: Platform>(calls: &AsyncReplicated<P>) -> Result<u64> {
+async fn leader_index(calls: &AsyncReplicated) -> Result<u64> {
     let decode = |reply: Option<Vec<u8>>| leading_number(&reply.unwrap_or_default());
     calls.with_timeout(PROBE_TIMEOUT).begin(&calls.shared.reads, Ok(Request::Index.encode()), decode).await
 }
 
-fn has_hung_disk<P: Platform>(shared: &Shared<P>) -> bool {
+fn has_hung_disk(shared: &Shared) -> bool {
     shared.node().is_ok_and(|node| node.membership.own_health().state == HealthState::Stalled)
 }

@@ -15,11 +15,10 @@ use std::path::Path;
 use super::expiry::stored_number;
 use crate::replicated::format::{HighWaterMarks, LAST_LEASE, LEASES, NO_LEASE, RECORDING, numbered, put_revision};
 use crate::replicated::{Revision, View};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{read_file, write_file_atomic};
 use aidb_engine::lsm::WriteBatch;
 use aidb_engine::store::Store;
+use aidb_env::{Env, read_file, write_file_atomic};
 
 /// The file in a backup that holds its [`HighWaterMarks`].
 const MARKS_FILE: &str = "REVISION";
@@ -39,14 +38,14 @@ fn first_index(last: u64, wall_ms: u64, random: u64) -> u64 {
     }
 }
 
-fn first_index_after<P: Platform>(last: u64) -> u64 {
-    let env = P::current();
+fn first_index_after(last: u64) -> u64 {
+    let env = Env::current();
     first_index(last, env.wall().millis(), env.rand_u64())
 }
 
 /// Prepares the recovered data in `store`, whose log ended at `last`, and returns the new log's first index.
-pub(crate) fn continue_after_recovery<P: Platform>(store: &dyn Store, last: u64) -> Result<u64> {
-    let first = first_index_after::<P>(last);
+pub(crate) fn continue_after_recovery(store: &dyn Store, last: u64) -> Result<u64> {
+    let first = first_index_after(last);
     if store.get(RECORDING)?.is_some() {
         // Any key may have lost a write, so all of them report the recovery as their last change.
         let mut record = Vec::new();
@@ -59,18 +58,18 @@ pub(crate) fn continue_after_recovery<P: Platform>(store: &dyn Store, last: u64)
 }
 
 /// Records the revision and the last lease ID of `view` in its backup.
-pub(crate) fn save_marks<P: Platform>(view: &View, backup: &Path) -> Result<()> {
+pub(crate) fn save_marks(view: &View, backup: &Path) -> Result<()> {
     let lease = stored_number(&*view.store.clone()?, LAST_LEASE)?.unwrap_or(NO_LEASE);
     let marks = HighWaterMarks { index: view.revision.index, lease };
     let path = backup.join(MARKS_FILE);
-    write_file_atomic(P::current().disk(), &path, &marks.encode()).map_err(|error| Error::io("write", &path, error))
+    write_file_atomic(Env::current().disk(), &path, &marks.encode()).map_err(|error| Error::io("write", &path, error))
 }
 
 /// Prepares `store`, which is being restored from `backup`, and returns the new log's first index.
-pub(crate) fn continue_after_restore<P: Platform>(store: &dyn Store, backup: &Path) -> Result<u64> {
+pub(crate) fn continue_after_restore(store: &dyn Store, backup: &Path) -> Result<u64> {
     let path = backup.join(MARKS_FILE);
     let corrupt = || Error::corruption(&path, 0, "checksum mismatch: delete this file to restore without it");
-    let marks = match read_file(P::current().disk(), &path) {
+    let marks = match read_file(Env::current().disk(), &path) {
         Ok(bytes) => HighWaterMarks::decode(&bytes).ok_or_else(corrupt)?,
         // Plain databases and older backups have no such file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => HighWaterMarks::default(),
@@ -83,7 +82,7 @@ pub(crate) fn continue_after_restore<P: Platform>(store: &dyn Store, backup: &Pa
         batch.put(LAST_LEASE, numbered(marks.lease, &[]));
         store.write(&mut batch)?;
     }
-    Ok(first_index_after::<P>(marks.index))
+    Ok(first_index_after(marks.index))
 }
 
 #[cfg(test)]

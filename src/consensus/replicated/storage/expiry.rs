@@ -16,7 +16,6 @@
 //!   `replicated_overdue_key_seen`.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -25,11 +24,10 @@ use crate::replicated::format::{self, NEVER, PROVISIONAL_KEYS, SCHEDULE_KEYS, US
 use crate::replicated::format::{deadline_key, deadline_record, malformed, schedule_key, scheduled, successor};
 use aidb_engine::base::Result;
 use aidb_engine::base::coding::get_u64;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::{Value, WriteBatch};
-use aidb_engine::planted;
 use aidb_engine::store::fixed::FixedStore;
 use aidb_engine::store::{Store, Walk};
+use aidb_env::planted;
 
 /// Time jumps smaller than this leave provisional deadlines (those set while the node clocks disagreed) unchanged.
 const JUMP_MS_MIN: u64 = 100;
@@ -86,8 +84,8 @@ fn first_key(store: &dyn Store, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>
 pub(crate) struct ScheduleStart(Option<Vec<u8>>);
 
 impl ScheduleStart {
-    pub(crate) fn load(env: &impl Env, store: &dyn Store) -> Result<ScheduleStart> {
-        planted!(env, "replicated_schedule_not_loaded" => return Ok(ScheduleStart(None)));
+    pub(crate) fn load(store: &dyn Store) -> Result<ScheduleStart> {
+        planted!("replicated_schedule_not_loaded" => return Ok(ScheduleStart(None)));
         Ok(ScheduleStart(first_key(store, SCHEDULE_KEYS.0, SCHEDULE_KEYS.1)?))
     }
 
@@ -108,8 +106,8 @@ impl ScheduleStart {
         let store = staging.store();
         let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
         let due_end = schedule_key(now_ms.saturating_add(1), &[]);
-        let entries_max = knobs::EXPIRY_BATCH_ENTRIES.get(&CurrentEnv);
-        let tombstones_max = knobs::EXPIRY_BATCH_TOMBSTONES.get(&CurrentEnv);
+        let entries_max = knobs::EXPIRY_BATCH_ENTRIES.get();
+        let tombstones_max = knobs::EXPIRY_BATCH_TOMBSTONES.get();
         let scan_limit = store.horizon(start, &due_end, entries_max + 1, tombstones_max)?;
 
         let mut walk = store.walk(start, scan_limit.as_ref().unwrap_or(&due_end), false)?;
@@ -125,22 +123,22 @@ impl ScheduleStart {
             walk.next()?;
         }
 
-        if knobs::EXPIRY_BATCH_TOMBSTONES.record(&CurrentEnv, scan_limit.is_some()) {
+        if knobs::EXPIRY_BATCH_TOMBSTONES.record(scan_limit.is_some()) {
             return Ok(ScheduleStart(scan_limit));
         }
 
         // Any number of tombstones may precede the next deadline, so leave them until they are due.
-        let scan_limit = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, knobs::SEARCH_TOMBSTONES.get(&CurrentEnv))?;
+        let scan_limit = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, knobs::SEARCH_TOMBSTONES.get())?;
         let next = first_key(store, &due_end, scan_limit.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
-        knobs::SEARCH_TOMBSTONES.record(&CurrentEnv, next.is_none() && scan_limit.is_some());
+        knobs::SEARCH_TOMBSTONES.record(next.is_none() && scan_limit.is_some());
         Ok(ScheduleStart(next.or(scan_limit)))
     }
 }
 
 /// Returns whether a batch is complete after `scanned` entries.
 fn is_full(staging: &Staging<'_>, scanned: usize, bytes_max: usize) -> bool {
-    knobs::EXPIRY_BATCH_ENTRIES.is_reached(&CurrentEnv, scanned)
-        || knobs::EXPIRY_BATCH_BYTES.record(&CurrentEnv, staging.batch.bytes() >= bytes_max)
+    knobs::EXPIRY_BATCH_ENTRIES.is_reached(scanned)
+        || knobs::EXPIRY_BATCH_BYTES.record(staging.batch.bytes() >= bytes_max)
 }
 
 /// Returns whether the store has provisional deadlines.
@@ -269,7 +267,6 @@ impl Walk for UnexpiredWalk<'_> {
 mod tests {
     use super::super::staging::StagingRules;
     use super::*;
-    use aidb_engine::env::StdEnv;
     use aidb_engine::store::MemoryStore;
 
     const RULES: StagingRules = StagingRules { has_deadlines: true, ..StagingRules::PLAIN };
@@ -283,7 +280,7 @@ mod tests {
 
     #[test]
     fn last_put_determines_expiry() {
-        let store = MemoryStore::<StdEnv>::new();
+        let store = MemoryStore::new();
         let keys = [b"ka", b"kb", b"kc", b"kd", b"ke", b"kf"];
         write(&store, RULES, |staging| {
             for key in keys {
@@ -301,18 +298,16 @@ mod tests {
         });
 
         let start = write(&store, RULES, |staging| {
-            ScheduleStart::default().expire(staging, 10, knobs::EXPIRY_BATCH_BYTES.get(&CurrentEnv)).unwrap()
+            ScheduleStart::default().expire(staging, 10, knobs::EXPIRY_BATCH_BYTES.get()).unwrap()
         });
         assert_eq!(keys.map(|key| store.get(key).unwrap().is_some()), [false, true, true, true, true, true]);
-        write(&store, RULES, |staging| {
-            start.expire(staging, start.due_ms(), knobs::EXPIRY_BATCH_BYTES.get(&CurrentEnv)).unwrap()
-        });
+        write(&store, RULES, |staging| start.expire(staging, start.due_ms(), knobs::EXPIRY_BATCH_BYTES.get()).unwrap());
         assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "all deadline records must be removed");
     }
 
     #[test]
     fn overdue_keys_are_hidden_from_gets_and_walks() {
-        let store: Arc<dyn Store> = Arc::new(MemoryStore::<StdEnv>::new());
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
         write(&*store, RULES, |staging| {
             for (key, deadline_ms) in [(b"ka", 10), (b"kb", 11), (b"kc", 9)] {
                 staging.put(key, b"v", deadline_ms, 0).unwrap();
@@ -331,7 +326,7 @@ mod tests {
 
     #[test]
     fn time_jump_shifts_only_provisional_deadlines() {
-        let store = MemoryStore::<StdEnv>::new();
+        let store = MemoryStore::new();
         write(&store, StagingRules { is_provisional: true, ..RULES }, |staging| {
             for key in [b"ka", b"kb", b"kc"] {
                 staging.put(key, b"v", 10, 0).unwrap();

@@ -6,27 +6,26 @@
 //! **Invariant:** a pause of the process does not postpone a deadline beyond its own end. **Tripped by**
 //! `replicated_timer_from_stale_clock`.
 
-use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
-use aidb_engine::env::Mono;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono};
 
 /// A reading of the monotonic clock and of the timer clock.
-pub(crate) struct ClockReading<P: Platform> {
+pub(crate) struct ClockReading {
     pub(crate) now: Mono,
-    timer_now: Instant<P>,
+    timer_now: Instant,
 }
 
-impl<P: Platform> ClockReading<P> {
+impl ClockReading {
     pub(crate) fn take() -> Self {
         // Read the timer clock first, so that a pause between the two makes timers early rather than late.
         let timer_now = Instant::now();
-        ClockReading { now: P::current().now(), timer_now }
+        ClockReading { now: Env::current().now(), timer_now }
     }
 
     /// Converts `deadline` to the timer clock. The result may be early, so check the clock again when the timer fires.
-    pub(crate) fn instant_of(&self, deadline: Mono) -> Instant<P> {
-        planted!(P::current(), "replicated_timer_from_stale_clock" => return Instant::now() + deadline.since(self.now));
+    pub(crate) fn instant_of(&self, deadline: Mono) -> Instant {
+        planted!("replicated_timer_from_stale_clock" => return Instant::now() + deadline.since(self.now));
         self.timer_now + deadline.since(self.now)
     }
 }

@@ -7,13 +7,12 @@ use std::task::{Context, Poll, Waker};
 
 use crate::replicated::client::backlog::Interest;
 use crate::replicated::client::call_queue::CallQueue;
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv};
+use aidb_env::{Condvar, Mutex};
 
-struct Slot<T, P: Platform> {
-    state: Mutex<P, SlotState<T>>,
-    filled: Condvar<P>,
+struct Slot<T> {
+    state: Mutex<SlotState<T>>,
+    filled: Condvar,
 }
 
 struct SlotState<T> {
@@ -28,35 +27,35 @@ struct SlotState<T> {
 /// Dropped calls count towards [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max) until they
 /// end.
 #[must_use = "the call runs anyway, and may fail"]
-pub struct Call<T, P: Platform = StdEnv> {
-    slot: Arc<Slot<T, P>>,
+pub struct Call<T> {
+    slot: Arc<Slot<T>>,
     /// The call's queue and ticket, used to cancel it.
-    pub(crate) place: Option<(Weak<CallQueue<P>>, u64)>,
+    pub(crate) place: Option<(Weak<CallQueue>, u64)>,
     pub(crate) interest: Interest,
 }
 
 /// The sending half of a [`Call`], which supplies its result.
-pub(crate) struct Promise<T, P: Platform> {
-    slot: Option<Arc<Slot<T, P>>>,
+pub(crate) struct Promise<T> {
+    slot: Option<Arc<Slot<T>>>,
     /// Builds the error that the call receives if this promise is dropped unfulfilled.
     drop_error: fn() -> Error,
 }
 
-impl<T, P: Platform> Call<T, P> {
+impl<T> Call<T> {
     /// Creates a call that fails with an unknown outcome if its promise is dropped.
-    pub(crate) fn new() -> (Promise<T, P>, Call<T, P>) {
+    pub(crate) fn new() -> (Promise<T>, Call<T>) {
         Call::or_else(|| Error::unknown("the node has stopped"))
     }
 
     /// Creates a call that fails with `drop_error()` if its promise is dropped.
-    pub(crate) fn or_else(drop_error: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
-        let state = Mutex::<P, _>::new(SlotState { outcome: None, waker: None });
-        let slot = Arc::new(Slot { state, filled: Condvar::<P>::default() });
+    pub(crate) fn or_else(drop_error: fn() -> Error) -> (Promise<T>, Call<T>) {
+        let state = Mutex::new(SlotState { outcome: None, waker: None });
+        let slot = Arc::new(Slot { state, filled: Condvar::default() });
         (Promise { slot: Some(slot.clone()), drop_error }, Call { slot, place: None, interest: Interest::default() })
     }
 
     /// Creates a call that has already failed with `error`.
-    pub(crate) fn failed(error: Error) -> Call<T, P> {
+    pub(crate) fn failed(error: Error) -> Call<T> {
         let (promise, call) = Call::new();
         promise.keep(Err(error));
         call
@@ -85,7 +84,7 @@ impl<T, P: Platform> Call<T, P> {
     }
 }
 
-impl<T, P: Platform> Future for Call<T, P> {
+impl<T> Future for Call<T> {
     type Output = Result<T>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
@@ -95,7 +94,7 @@ impl<T, P: Platform> Future for Call<T, P> {
     }
 }
 
-impl<T, P: Platform> Promise<T, P> {
+impl<T> Promise<T> {
     pub(crate) fn keep(mut self, outcome: Result<T>) {
         self.fill(|| outcome);
     }
@@ -114,14 +113,14 @@ impl<T, P: Platform> Promise<T, P> {
     }
 }
 
-impl<T, P: Platform> Drop for Promise<T, P> {
+impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
         let drop_error = self.drop_error;
         self.fill(|| Err(drop_error()));
     }
 }
 
-impl<T, P: Platform> fmt::Debug for Call<T, P> {
+impl<T> fmt::Debug for Call<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Call").finish_non_exhaustive()
     }

@@ -16,36 +16,35 @@ use std::time::Duration;
 
 use super::clock::ClockReading;
 use super::promise::{Call, Promise};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout_at};
-use aidb_engine::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
+use aidb_env::{Condvar, Env, Mono, Mutex};
 
 /// A future that waits for a lease, a lock or a change. Await it on any runtime, or block with [`wait`](Self::wait).
 ///
 /// Unlike a [`Call`], it is cancelled when dropped, so a lock waiter leaves the queue.
 #[must_use = "await it, or call `wait`"]
-pub struct Wait<'a, T, P: Platform = StdEnv> {
+pub struct Wait<'a, T> {
     future: Pin<Box<dyn Future<Output = T> + Send + 'a>>,
-    platform: PhantomData<fn() -> P>,
+    platform: PhantomData<fn() -> Env>,
 }
 
-impl<'a, T, P: Platform> Wait<'a, T, P> {
-    pub(crate) fn new(future: impl Future<Output = T> + Send + 'a) -> Wait<'a, T, P> {
+impl<'a, T> Wait<'a, T> {
+    pub(crate) fn new(future: impl Future<Output = T> + Send + 'a) -> Wait<'a, T> {
         Wait { future: Box::pin(future), platform: PhantomData }
     }
 
     /// Blocks until the future completes.
     pub fn wait(self) -> T {
-        block_on::<P, _>(None, self).expect("the wait has no timeout")
+        block_on(None, self).expect("the wait has no timeout")
     }
 
     /// Blocks for at most `time`. On timeout, cancels the future and returns `None`.
     pub fn wait_timeout(self, time: Duration) -> Option<T> {
-        block_on::<P, _>(Some(time), self)
+        block_on(Some(time), self)
     }
 }
 
-impl<T, P: Platform> Future for Wait<'_, T, P> {
+impl<T> Future for Wait<'_, T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
@@ -53,7 +52,7 @@ impl<T, P: Platform> Future for Wait<'_, T, P> {
     }
 }
 
-impl<T, P: Platform> fmt::Debug for Wait<'_, T, P> {
+impl<T> fmt::Debug for Wait<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wait").finish_non_exhaustive()
     }
@@ -61,12 +60,12 @@ impl<T, P: Platform> fmt::Debug for Wait<'_, T, P> {
 
 /// Wakes a blocked thread.
 #[derive(Default)]
-struct Parker<P: Platform> {
-    is_woken: Mutex<P, bool>,
-    woken: Condvar<P>,
+struct Parker {
+    is_woken: Mutex<bool>,
+    woken: Condvar,
 }
 
-impl<P: Platform> Wake for Parker<P> {
+impl Wake for Parker {
     fn wake(self: Arc<Self>) {
         *self.is_woken.lock() = true;
         self.woken.notify_one();
@@ -74,9 +73,9 @@ impl<P: Platform> Wake for Parker<P> {
 }
 
 /// Blocks the calling thread until `future` completes. Returns `None` if `time` elapses first.
-pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F) -> Option<F::Output> {
-    let deadline = time.map(|time| P::current().now().after(time));
-    let parker = Arc::new(Parker::<P>::default());
+pub(crate) fn block_on<F: Future>(time: Option<Duration>, future: F) -> Option<F::Output> {
+    let deadline = time.map(|time| Env::current().now().after(time));
+    let parker = Arc::new(Parker::default());
     let waker = Waker::from(parker.clone());
     let mut future = pin!(future);
 
@@ -87,7 +86,7 @@ pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
 
         let mut is_woken = parker.is_woken.lock();
         while !std::mem::take(&mut *is_woken) {
-            match deadline.map(|deadline| deadline.since(P::current().now())) {
+            match deadline.map(|deadline| deadline.since(Env::current().now())) {
                 None => parker.woken.wait(&mut is_woken),
                 Some(Duration::ZERO) => return None,
                 Some(remaining) => {
@@ -99,14 +98,14 @@ pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
 }
 
 #[derive(Default)]
-struct AlarmSet<P: Platform> {
+struct AlarmSet {
     /// Keyed by deadline and sequence number. An alarm fires when its promise is dropped.
-    promises: BTreeMap<(Mono, u64), Promise<(), P>>,
+    promises: BTreeMap<(Mono, u64), Promise<()>>,
     last_id: u64,
     is_closed: bool,
 }
 
-impl<P: Platform> AlarmSet<P> {
+impl AlarmSet {
     fn first(&self) -> Option<Mono> {
         self.promises.keys().next().map(|(at, _)| *at)
     }
@@ -114,19 +113,19 @@ impl<P: Platform> AlarmSet<P> {
 
 /// Timers driven by a node task, for futures whose executor may have none.
 #[derive(Default)]
-pub(crate) struct Alarms<P: Platform> {
-    set: Mutex<P, AlarmSet<P>>,
+pub(crate) struct Alarms {
+    set: Mutex<AlarmSet>,
     /// Signaled when a new alarm becomes the earliest.
     rearmed: Changes,
 }
 
 /// Removes an alarm when its future is dropped.
-struct AlarmGuard<'a, P: Platform> {
-    alarms: &'a Alarms<P>,
+struct AlarmGuard<'a> {
+    alarms: &'a Alarms,
     key: (Mono, u64),
 }
 
-impl<P: Platform> Drop for AlarmGuard<'_, P> {
+impl Drop for AlarmGuard<'_> {
     fn drop(&mut self) {
         // Dropping a promise wakes its task, so release the lock first.
         let promise = self.alarms.set.lock().promises.remove(&self.key);
@@ -134,16 +133,16 @@ impl<P: Platform> Drop for AlarmGuard<'_, P> {
     }
 }
 
-impl<P: Platform> Alarms<P> {
+impl Alarms {
     /// Sleeps until `time` has elapsed or the node stops.
     pub(crate) async fn sleep(&self, time: Duration) {
         let (promise, fired) = Call::new();
-        let Some(_guard) = self.arm(P::current().now().after(time), promise) else { return };
+        let Some(_guard) = self.arm(Env::current().now().after(time), promise) else { return };
         // Ignore the result: the promise is only ever dropped.
         let _ = fired.await;
     }
 
-    fn arm(&self, at: Mono, promise: Promise<(), P>) -> Option<AlarmGuard<'_, P>> {
+    fn arm(&self, at: Mono, promise: Promise<()>) -> Option<AlarmGuard<'_>> {
         let mut set = self.set.lock();
         if set.is_closed {
             return None;
@@ -172,7 +171,7 @@ impl<P: Platform> Alarms<P> {
     pub(crate) async fn run(&self) {
         loop {
             self.rearmed.until(|| self.set.lock().first().is_some()).await;
-            let clock = ClockReading::<P>::take();
+            let clock = ClockReading::take();
             let due: Vec<_> = self.set.lock().promises.extract_if(..=(clock.now, u64::MAX), |_, _| true).collect();
             // Fire the alarms outside the lock.
             drop(due);

@@ -5,24 +5,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::runtime::Platform;
 use aidb_engine::log::notifier::{Notifier, WakerKey};
+use aidb_env::Env;
 
 /// A change notifier for both threads and tasks. Conditions are polled without holding a lock.
 #[derive(Default)]
-pub(crate) struct Wakeup<P: Platform> {
+pub(crate) struct Wakeup {
     changes: AtomicU64,
-    notifier: Notifier<P>,
+    notifier: Notifier,
 }
 
 /// Deregisters a task's waker when its future is dropped.
-pub(crate) struct Registration<'w, P: Platform> {
-    wakeup: &'w Wakeup<P>,
+pub(crate) struct Registration<'w> {
+    wakeup: &'w Wakeup,
     key: WakerKey,
 }
 
-impl<'w, P: Platform> Registration<'w, P> {
-    pub(crate) fn new(wakeup: &'w Wakeup<P>) -> Self {
+impl<'w> Registration<'w> {
+    pub(crate) fn new(wakeup: &'w Wakeup) -> Self {
         Registration { wakeup, key: WakerKey::default() }
     }
 
@@ -32,13 +32,13 @@ impl<'w, P: Platform> Registration<'w, P> {
     }
 }
 
-impl<P: Platform> Drop for Registration<'_, P> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         self.wakeup.leave(&mut self.key);
     }
 }
 
-impl<P: Platform> Wakeup<P> {
+impl Wakeup {
     /// Wakes all waiters. Must be called after the change is visible.
     pub(crate) fn notify(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
@@ -47,7 +47,7 @@ impl<P: Platform> Wakeup<P> {
 
     /// Blocks until `poll` returns `Ready`, or returns `None` if `timeout` elapses first.
     pub(crate) fn wait<T>(&self, timeout: Option<Duration>, mut poll: impl FnMut() -> Poll<T>) -> Option<T> {
-        let env = P::current();
+        let env = Env::current();
         let deadline = timeout.map(|timeout| env.now().after(timeout));
         loop {
             // Read the counter before polling, so that a concurrent change is not missed.

@@ -12,10 +12,8 @@ use crate::cluster::format::{Write, begin_entry, put_write};
 use crate::replicated::format::{Request, numbered};
 use crate::replicated::storage::expiry::millis;
 use crate::replicated::{AsyncReplicated, Call, LeaseId, Revision, Txn, Versioned, View, Wait};
-use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::db_iter::bounds::Bounds;
 use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
 
@@ -23,20 +21,20 @@ use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange
 ///
 /// As on [`AsyncReplicated`], a call starts when its method returns, and writes take effect in that order. To scan, take
 /// a [`snapshot`](MapView::snapshot).
-pub type AsyncMap<K, V, C = Plain, P = StdEnv> = MapView<K, V, C, AsyncReplicated<P>>;
+pub type AsyncMap<K, V, C = Plain> = MapView<K, V, C, AsyncReplicated>;
 
-impl<P: Platform> AsyncReplicated<P> {
+impl AsyncReplicated {
     /// Opens a typed map; see [`Replicated::map`](crate::replicated::Replicated::map).
     pub fn map<K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
-    ) -> Wait<'static, Result<AsyncMap<K, V, C, P>>, P> {
+    ) -> Wait<'static, Result<AsyncMap<K, V, C>>> {
         let opening = self.open_map(&Definition::of(definition));
         let calls = self.clone();
         Wait::new(async move { Ok(MapView::new(opening.await?, calls)) })
     }
 
-    pub(crate) fn open_map(&self, definition: &Definition<'_>) -> Wait<'static, Result<Arc<OpenMap>>, P> {
+    pub(crate) fn open_map(&self, definition: &Definition<'_>) -> Wait<'static, Result<Arc<OpenMap>>> {
         if let Some(map) = self.shared.maps.find(definition) {
             return Wait::new(async { Ok(map) });
         }
@@ -68,20 +66,20 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Compares a definition with an up-to-date view.
-    fn find_map(&self, definition: &Definition<'_>, name: &str) -> Call<super::open::Opened, P> {
+    fn find_map(&self, definition: &Definition<'_>, name: &str) -> Call<super::open::Opened> {
         let name = name.to_owned();
         let definition = definition.with_name("");
         self.read_view(name.len(), move |view| async move {
-            run_blocking::<P, _>(|| view.maps.open_committed(&definition.with_name(&name), &view.rows()?))
+            run_blocking(|| view.maps.open_committed(&definition.with_name(&name), &view.rows()?))
         })
     }
 
-    fn merge_record(&self, map: &str, record: &[u8]) -> Call<(), P> {
+    fn merge_record(&self, map: &str, record: &[u8]) -> Call<()> {
         let envelope = Envelope { records: vec![(map, record)], ..Envelope::default() };
         self.begin(&self.shared.writes, Ok(envelope.around(Request::Write(&begin_entry()).encode())), |_| Ok(()))
     }
 
-    pub(crate) fn put_row(&self, map: &OpenMap, row: Result<EncodedRow>, ttl: Option<Duration>) -> Call<(), P> {
+    pub(crate) fn put_row(&self, map: &OpenMap, row: Result<EncodedRow>, ttl: Option<Duration>) -> Call<()> {
         let request = row.map(|EncodedRow { key, value, record }| {
             let request = match ttl {
                 Some(ttl) => Request::Expiring(&entry_with(Write::Put(&key, &numbered(millis(ttl), &value)))).encode(),
@@ -92,11 +90,11 @@ impl<P: Platform> AsyncReplicated<P> {
         self.begin_write(request, |_| Ok(()))
     }
 
-    pub(crate) fn delete_row(&self, key: Result<Vec<u8>>) -> Call<(), P> {
+    pub(crate) fn delete_row(&self, key: Result<Vec<u8>>) -> Call<()> {
         self.begin_write(key.map(|key| Request::Write(&entry_with(Write::Delete(&key))).encode()), |_| Ok(()))
     }
 
-    pub(crate) fn delete_span(&self, (low, high): (Vec<u8>, Vec<u8>)) -> Call<(), P> {
+    pub(crate) fn delete_span(&self, (low, high): (Vec<u8>, Vec<u8>)) -> Call<()> {
         let entry = entry_with(Write::DeleteRange(&low, Some(&high)));
         self.begin_write(Ok(Request::Write(&entry).encode()), |_| Ok(()))
     }
@@ -108,7 +106,7 @@ impl<P: Platform> AsyncReplicated<P> {
         key: &[u8],
         old: Option<&[u8]>,
         new: Option<&EncodedRow>,
-    ) -> Call<bool, P> {
+    ) -> Call<bool> {
         let request = Request::Swap { key, old, new: new.map(|row| &row.value[..]) }.encode();
         let envelope = envelope(map, new.and_then(|row| row.record.as_deref()), old.is_some() && new.is_some());
         self.begin_write(Ok(envelope.around(request)), |reply| Ok(reply.is_none()))
@@ -127,7 +125,7 @@ fn envelope<'a>(map: &'a OpenMap, record: Option<&'a [u8]>, keeps_lifetime: bool
 
 /// # Async calls
 /// Each starts the call with the same name on [`Map`].
-impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
+impl<K: Key, V: 'static, C: Codec<V>> AsyncMap<K, V, C> {
     /// Returns a handle whose calls have a deadline; see [`AsyncReplicated::with_timeout`].
     #[must_use = "only the returned calls have the deadline"]
     pub fn with_timeout(&self, time: Duration) -> Self {
@@ -135,12 +133,12 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
     }
 
     /// Returns a blocking handle to the same map.
-    pub fn to_blocking(&self) -> Map<K, V, C, P> {
+    pub fn to_blocking(&self) -> Map<K, V, C> {
         MapView::new(self.map.clone(), Blocking(AsyncReplicated { waiting_bytes_max: u64::MAX, ..self.source.clone() }))
     }
 
     /// Returns the value of `key`.
-    pub fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<V>>, P> {
+    pub fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<V>>> {
         let started = self.map.key(key).map(|key| (self.source.get_stored(&key), key));
         let map = self.map.clone();
         Wait::new(async move {
@@ -151,7 +149,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
     }
 
     /// Returns the value of `key` with its revisions and lease.
-    pub fn get_versioned(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<Versioned<V>>>, P> {
+    pub fn get_versioned(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Wait<'static, Result<Option<Versioned<V>>>> {
         let started = self.map.key(key).map(|key| (self.source.get_stored_versioned(key.clone()), key));
         let map = self.map.clone();
         Wait::new(async move {
@@ -162,19 +160,19 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
     }
 
     /// Returns true if `key` has a value, without decoding it.
-    pub fn contains_key(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Call<bool, P> {
+    pub fn contains_key(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Call<bool> {
         let request = self.map.key(key).map(|key| Request::Get(&key).encode());
         self.source.begin(&self.source.shared.reads, request, |value| Ok(value.is_some()))
     }
 
     /// Returns the map as of a point after every acknowledged write. Its reads block on this node's disk.
-    pub fn snapshot(&self) -> Call<MapView<K, V, C, View>, P> {
+    pub fn snapshot(&self) -> Call<MapView<K, V, C, View>> {
         let map = self.map.clone();
         self.source.read_view(0, |view| async { Ok(MapView::new(map, view)) })
     }
 
     /// Sets `key` to `value`, and removes any time to live or lease.
-    pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Call<(), P> {
+    pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Call<()> {
         self.source.put_row(&self.map, self.row(key, value), None)
     }
 
@@ -184,7 +182,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
-    ) -> Call<(), P> {
+    ) -> Call<()> {
         self.source.put_row(&self.map, self.row(key, value), Some(ttl))
     }
 
@@ -194,7 +192,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
         lease: LeaseId,
-    ) -> Call<Revision, P> {
+    ) -> Call<Revision> {
         self.source.write_for_revision(Txn::new().put_in(self, key, value).with_lease(lease))
     }
 
@@ -203,7 +201,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
-    ) -> Call<bool, P> {
+    ) -> Call<bool> {
         self.row(key, value)
             .map_or_else(Call::failed, |row| self.source.swap_row(&self.map, &row.key, None, Some(&row)))
     }
@@ -214,7 +212,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
         mut update: impl FnMut(Option<V>) -> Option<V> + Send + 'a,
-    ) -> Wait<'a, Result<Option<V>>, P>
+    ) -> Wait<'a, Result<Option<V>>>
     where
         V: Send,
     {
@@ -228,7 +226,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
                     Some(old) => Some(this.map.decode::<K, V, C>(&key, old)?),
                     None => None,
                 };
-                let new = this.source.shared.maps.run_callback::<P, _>(|| update(value));
+                let new = this.source.shared.maps.run_callback(|| update(value));
                 let row = new.as_ref().map(|value| this.map.row::<V, C>(key.clone(), value)).transpose()?;
                 if this.source.swap_row(&this.map, &key, old.as_deref(), row.as_ref()).await? {
                     return Ok(new);
@@ -238,32 +236,32 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
     }
 
     /// Removes `key`, if it exists.
-    pub fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Call<(), P> {
+    pub fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Call<()> {
         self.source.delete_row(self.map.key(key))
     }
 
     /// Removes every key in `range`.
-    pub fn delete_range(&self, range: impl KeyRange<K>) -> Call<(), P> {
+    pub fn delete_range(&self, range: impl KeyRange<K>) -> Call<()> {
         self.source.delete_span(self.map.span(range_bounds(&range)))
     }
 
     /// Removes every key that starts with `prefix`.
-    pub fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Call<(), P> {
+    pub fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Call<()> {
         self.source.delete_span(self.map.span(bounds_of_prefix(prefix)))
     }
 
     /// Removes every entry.
-    pub fn clear(&self) -> Call<(), P> {
+    pub fn clear(&self) -> Call<()> {
         self.source.delete_span(self.map.span(Bounds::default()))
     }
 
     /// Streams the changes that follow a revision.
-    pub fn watch(&self, after: Revision) -> MapWatch<K, V, P> {
+    pub fn watch(&self, after: Revision) -> MapWatch<K, V> {
         MapWatch::new::<C>(&self.source, &self.map, &[], after)
     }
 
     /// Streams the changes to the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized), after: Revision) -> MapWatch<K, V, P> {
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized), after: Revision) -> MapWatch<K, V> {
         MapWatch::new::<C>(&self.source, &self.map, encode_prefix(prefix).as_ref(), after)
     }
 }

@@ -8,9 +8,7 @@ use super::rows::Rows;
 use super::view::{MapSource, MapView, bounds_of_prefix, encode_prefix, range_bounds};
 use super::watch::MapWatch;
 use crate::replicated::{AsyncReplicated, LeaseId, Replicated, Revision, Txn, Versioned, View};
-use crate::runtime::Platform;
 use aidb_engine::base::Result;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::Value;
 use aidb_engine::lsm::db_iter::bounds::Bounds;
 use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, MapDef, Plain};
@@ -19,13 +17,13 @@ use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange
 /// node is closed.
 ///
 /// [`MapView`] lists its reads and errors. A scan takes a [snapshot](Replicated::snapshot) first.
-pub type Map<K, V, C = Plain, P = StdEnv> = MapView<K, V, C, Blocking<P>>;
+pub type Map<K, V, C = Plain> = MapView<K, V, C, Blocking>;
 
 /// The source of a [`Map`].
 #[derive(Clone, Debug)]
-pub struct Blocking<P: Platform>(pub(crate) AsyncReplicated<P>);
+pub struct Blocking(pub(crate) AsyncReplicated);
 
-impl<P: Platform> MapSource for Blocking<P> {
+impl MapSource for Blocking {
     fn read(&self, key: &[u8]) -> Result<Option<Value>> {
         self.0.get_stored(key).wait()
     }
@@ -51,7 +49,7 @@ pub trait ReplicatedIndexes {}
 )]
 pub trait ReplicatedMigrations {}
 
-impl<P: Platform> Replicated<P> {
+impl Replicated {
     /// Opens a typed map, creating it if it does not exist. Only the first call for a definition contacts the cluster.
     ///
     /// Maps are separate from each other and from untyped keys. They cannot be dropped, indexed or migrated, and every
@@ -73,7 +71,7 @@ impl<P: Platform> Replicated<P> {
     /// [`VersionMismatch`](aidb_engine::ErrorKind::VersionMismatch) if the map has another version, and
     /// [`InvalidArgument`](aidb_engine::ErrorKind::InvalidArgument) if it has another key encoding, codec or schema. The
     /// errors from [`snapshot`](Self::snapshot) also apply.
-    pub fn map<K: Key, V: 'static, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, P>> {
+    pub fn map<K: Key, V: 'static, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C>> {
         let definition = Definition::of(definition);
         let known = self.calls.shared.maps.find(&definition);
         let map = known.map_or_else(|| self.calls.open_map(&definition).wait(), Ok)?;
@@ -90,9 +88,9 @@ impl<P: Platform> Replicated<P> {
 /// # Writes and watches
 /// Each write is atomic, and durable on a majority when the call returns. Use a [`Txn`] or a
 /// [command](crate::replicated::CommandDef) to change several rows together.
-impl<K: Key, V: 'static, C: Codec<V>, P: Platform> Map<K, V, C, P> {
+impl<K: Key, V: 'static, C: Codec<V>> Map<K, V, C> {
     /// Returns an `async` handle to the same map.
-    pub fn to_async(&self) -> AsyncMap<K, V, C, P> {
+    pub fn to_async(&self) -> AsyncMap<K, V, C> {
         let calls = &self.source.0;
         let waiting_bytes_max = calls.shared.cluster.waiting_bytes_max;
         MapView::new(self.map.clone(), AsyncReplicated { waiting_bytes_max, ..calls.clone() })
@@ -160,7 +158,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> Map<K, V, C, P> {
         loop {
             let old = self.source.read(&key)?;
             let value = old.as_ref().map(|old| self.decode(&key, old)).transpose()?;
-            let new = self.source.0.shared.maps.run_callback::<P, _>(|| update(value));
+            let new = self.source.0.shared.maps.run_callback(|| update(value));
             let row = new.as_ref().map(|value| self.map.row::<V, C>(key.clone(), value)).transpose()?;
             if self.source.0.swap_row(&self.map, &key, old.as_deref(), row.as_ref()).wait()? {
                 return Ok(new);
@@ -189,12 +187,12 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> Map<K, V, C, P> {
     }
 
     /// Streams the changes that follow a revision, such as that of a [`snapshot`](Self::snapshot).
-    pub fn watch(&self, after: Revision) -> MapWatch<K, V, P> {
+    pub fn watch(&self, after: Revision) -> MapWatch<K, V> {
         MapWatch::new::<C>(&self.source.0, &self.map, &[], after)
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized), after: Revision) -> MapWatch<K, V, P> {
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized), after: Revision) -> MapWatch<K, V> {
         MapWatch::new::<C>(&self.source.0, &self.map, encode_prefix(prefix).as_ref(), after)
     }
 }

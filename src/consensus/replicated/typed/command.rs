@@ -11,7 +11,6 @@ use super::Types;
 use super::format::{Message, command_name};
 use crate::replicated::format::malformed;
 use crate::replicated::{AsyncReplicated, Call, Cluster, Data, Replicated, Wait};
-use crate::runtime::Platform;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result};
 use aidb_engine::typed::message::MessageCodec;
@@ -120,12 +119,12 @@ impl<A: 'static, R: 'static, C: Codec<A> + Codec<R>> CommandDef<'_, A, R, C> {
         command_name(self.name, self.version, [<C as Codec<A>>::format_id(), <C as Codec<R>>::format_id()])
     }
 
-    fn start<P: Platform>(
+    fn start(
         &self,
-        calls: &AsyncReplicated<P>,
+        calls: &AsyncReplicated,
         once: Option<&[u8]>,
         argument: &(impl EncodeValue<A, C> + ?Sized),
-    ) -> (Call<Vec<u8>, P>, ExpectedReply) {
+    ) -> (Call<Vec<u8>>, ExpectedReply) {
         let name = self.full_name();
         let codecs = &calls.shared.maps.codecs;
         let call = match (encode(&codecs.get::<A, C>(), &name, argument), once) {
@@ -220,7 +219,7 @@ impl Cluster {
     }
 }
 
-impl<P: Platform> Replicated<P> {
+impl Replicated {
     /// Runs a [typed command](Cluster::define) at the leader, exactly once, and returns its reply of less than 8 MiB.
     ///
     /// # Errors
@@ -251,14 +250,14 @@ impl<P: Platform> Replicated<P> {
     }
 }
 
-impl<P: Platform> AsyncReplicated<P> {
+impl AsyncReplicated {
     /// Starts an [`invoke`](Replicated::invoke). The command runs even if the result is dropped.
     pub fn invoke<A: 'static, R: 'static, C: Codec<A> + Codec<R>>(
         &self,
         command: CommandDef<'_, A, R, C>,
         argument: &(impl EncodeValue<A, C> + ?Sized),
-    ) -> Wait<'static, Result<R>, P> {
-        await_reply::<R, C, P>(command.start(self, None, argument))
+    ) -> Wait<'static, Result<R>> {
+        await_reply::<R, C>(command.start(self, None, argument))
     }
 
     /// Starts an [`invoke_once`](Replicated::invoke_once). The command runs even if the result is dropped.
@@ -267,14 +266,12 @@ impl<P: Platform> AsyncReplicated<P> {
         key: impl AsRef<[u8]>,
         command: CommandDef<'_, A, R, C>,
         argument: &(impl EncodeValue<A, C> + ?Sized),
-    ) -> Wait<'static, Result<R>, P> {
-        await_reply::<R, C, P>(command.start(self, Some(key.as_ref()), argument))
+    ) -> Wait<'static, Result<R>> {
+        await_reply::<R, C>(command.start(self, Some(key.as_ref()), argument))
     }
 }
 
-fn await_reply<R: 'static, C: Codec<R>, P: Platform>(
-    (call, expected): (Call<Vec<u8>, P>, ExpectedReply),
-) -> Wait<'static, Result<R>, P> {
+fn await_reply<R: 'static, C: Codec<R>>((call, expected): (Call<Vec<u8>>, ExpectedReply)) -> Wait<'static, Result<R>> {
     Wait::new(async move { expected.decode::<R, C>(&call.await?) })
 }
 

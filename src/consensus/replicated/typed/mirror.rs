@@ -11,9 +11,7 @@ use super::watch::{MapEvent, decode_event};
 use crate::replicated::format::without_prefix;
 use crate::replicated::watch::follower::{Followed, FollowedKeys, Update};
 use crate::replicated::{AsyncReplicated, Call, Change, ChangeKind, Replicated, Revision, View, Wait, Watch};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::db_iter::bounds::Bounds;
 use aidb_engine::typed::{Codec, Key};
 
@@ -21,8 +19,8 @@ type Decode<T> = Box<dyn Fn(&OpenMap, &Change) -> Result<Update<T>> + Send + Syn
 
 /// Chooses the maps of a [`Mirror`]; see [`Replicated::mirror`].
 #[must_use = "a mirror does nothing until it is started"]
-pub struct MirrorBuilder<T, P: Platform = StdEnv> {
-    calls: AsyncReplicated<P>,
+pub struct MirrorBuilder<T> {
+    calls: AsyncReplicated,
     source: MirroredMaps<T>,
 }
 
@@ -64,23 +62,23 @@ struct MirroredMaps<T> {
 ///
 /// If a row does not decode or your function panics, reads fail with that error instead of returning an outdated
 /// structure. The mirror then tries to rebuild, at least every ten seconds, so it recovers once the row is replaced.
-pub struct Mirror<T, P: Platform = StdEnv>(Followed<T, P>);
+pub struct Mirror<T>(Followed<T>);
 
-impl<P: Platform> Replicated<P> {
+impl Replicated {
     /// Begins a [`Mirror`]. `new` returns an empty structure, initially and for each rebuild.
-    pub fn mirror<T>(&self, new: impl Fn() -> T + Send + Sync + 'static) -> MirrorBuilder<T, P> {
+    pub fn mirror<T>(&self, new: impl Fn() -> T + Send + Sync + 'static) -> MirrorBuilder<T> {
         self.calls.mirror(new)
     }
 }
 
-impl<P: Platform> AsyncReplicated<P> {
+impl AsyncReplicated {
     /// Same as [`mirror`](Replicated::mirror). Its waits inherit this handle's [deadline](Self::with_timeout).
-    pub fn mirror<T>(&self, new: impl Fn() -> T + Send + Sync + 'static) -> MirrorBuilder<T, P> {
+    pub fn mirror<T>(&self, new: impl Fn() -> T + Send + Sync + 'static) -> MirrorBuilder<T> {
         MirrorBuilder { calls: self.clone(), source: MirroredMaps { new: Box::new(new), maps: Vec::new() } }
     }
 }
 
-impl<T: Send + Sync + 'static, P: Platform> MirrorBuilder<T, P> {
+impl<T: Send + Sync + 'static> MirrorBuilder<T> {
     /// Passes each change of `map` to `apply`, in commit order. A build passes it a put for each row, in key order, and
     /// takes the maps in the order of these calls.
     ///
@@ -104,7 +102,7 @@ impl<T: Send + Sync + 'static, P: Platform> MirrorBuilder<T, P> {
     ///
     /// The call fails like [`snapshot`](Replicated::snapshot), if a row does not decode, if your function panics, or if
     /// another `Replicated` has opened one of the maps.
-    pub fn start(self) -> Call<Mirror<T, P>, P> {
+    pub fn start(self) -> Call<Mirror<T>> {
         let MirrorBuilder { calls, source } = self;
         if let Err(error) = source.check(calls.shared.maps.owner) {
             return Call::failed(error);
@@ -132,7 +130,7 @@ impl<T> MirroredMaps<T> {
     }
 }
 
-impl<T: 'static, P: Platform> FollowedKeys<T, P> for MirroredMaps<T> {
+impl<T: 'static> FollowedKeys<T> for MirroredMaps<T> {
     fn name(&self) -> &str {
         self.maps[0].0.name()
     }
@@ -150,7 +148,7 @@ impl<T: 'static, P: Platform> FollowedKeys<T, P> for MirroredMaps<T> {
         Ok(state)
     }
 
-    fn watch(&self, calls: &AsyncReplicated<P>, after: Revision) -> Watch<P> {
+    fn watch(&self, calls: &AsyncReplicated, after: Revision) -> Watch {
         let prefix = if let [(map, _)] = &self.maps[..] { &map.prefix } else { ROW_KEYS };
         Watch::of_group_prefix(calls.shared.clone(), prefix.to_vec(), after)
     }
@@ -165,7 +163,7 @@ impl<T: 'static, P: Platform> FollowedKeys<T, P> for MirroredMaps<T> {
     }
 }
 
-impl<T: Send + Sync + 'static, P: Platform> Mirror<T, P> {
+impl<T: Send + Sync + 'static> Mirror<T> {
     /// Calls `read` with the structure as it is now, without contacting other nodes. It may lack the latest writes, and
     /// during an outage it has the last known state. Changes wait while `read` runs.
     ///
@@ -180,7 +178,7 @@ impl<T: Send + Sync + 'static, P: Platform> Mirror<T, P> {
     ///
     /// It also fails like [`snapshot`](Replicated::snapshot), or with [`TimedOut`](aidb_engine::ErrorKind::TimedOut) if the
     /// mirror does not catch up within the [timeout](crate::replicated::Cluster::timeout).
-    pub fn read_latest<'a, R>(&'a self, read: impl FnOnce(&T) -> R + Send + 'a) -> Wait<'a, Result<R>, P> {
+    pub fn read_latest<'a, R>(&'a self, read: impl FnOnce(&T) -> R + Send + 'a) -> Wait<'a, Result<R>> {
         let catching_up = self.0.catch_up();
         Wait::new(async move { catching_up.await.and_then(|()| self.read(read)) })
     }
@@ -188,24 +186,24 @@ impl<T: Send + Sync + 'static, P: Platform> Mirror<T, P> {
     /// Waits until the structure has changed or been rebuilt since this handle's previous call, or since it started.
     ///
     /// It fails once the node has stopped.
-    pub fn changed(&mut self) -> Wait<'_, Result<()>, P> {
+    pub fn changed(&mut self) -> Wait<'_, Result<()>> {
         Wait::new(self.0.changed(|_| ()))
     }
 }
 
-impl<T, P: Platform> Clone for Mirror<T, P> {
+impl<T> Clone for Mirror<T> {
     fn clone(&self) -> Self {
         Mirror(self.0.clone())
     }
 }
 
-impl<T, P: Platform> fmt::Debug for Mirror<T, P> {
+impl<T> fmt::Debug for Mirror<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mirror").finish_non_exhaustive()
     }
 }
 
-impl<T, P: Platform> fmt::Debug for MirrorBuilder<T, P> {
+impl<T> fmt::Debug for MirrorBuilder<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let maps = Vec::from_iter(self.source.maps.iter().map(|(map, _)| map.name()));
         f.debug_struct("MirrorBuilder").field("maps", &maps).finish()

@@ -12,15 +12,14 @@ use super::format::row_prefix;
 use super::reserved::has_maps;
 use super::rows::Rows;
 use crate::replicated::api::command_data::KEY_BYTES_MAX;
-use crate::runtime::Platform;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::ThreadMark;
 use aidb_engine::lsm::db_iter::bounds::Bounds;
 use aidb_engine::store::Store;
 use aidb_engine::typed::external::ExternalMap;
 use aidb_engine::typed::map::MapSettings;
 use aidb_engine::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapDef};
+use aidb_env::ThreadMark;
 
 /// A node's own replica.
 pub(crate) trait LocalReplica: Send + Sync {
@@ -112,15 +111,14 @@ pub(crate) type Opened = (Arc<OpenMap>, Option<Vec<u8>>);
 
 impl OpenMaps {
     /// Runs an `update` closure or a command, which must not write through this node's handles.
-    pub(crate) fn run_callback<P: Platform, T>(&self, callback: impl FnOnce() -> T) -> T {
-        let env = P::current();
-        let _in_callback = ThreadMark::set(&env, std::ptr::from_ref(self).addr());
+    pub(crate) fn run_callback<T>(&self, callback: impl FnOnce() -> T) -> T {
+        let _in_callback = ThreadMark::set(std::ptr::from_ref(self).addr());
         callback()
     }
 
     /// Returns whether the calling thread is inside [`run_callback`](Self::run_callback).
-    pub(crate) fn is_in_callback<P: Platform>(&self) -> bool {
-        ThreadMark::is_set(&P::current(), std::ptr::from_ref(self).addr())
+    pub(crate) fn is_in_callback(&self) -> bool {
+        ThreadMark::is_set(std::ptr::from_ref(self).addr())
     }
 
     pub(crate) fn set_local(&self, replica: Weak<dyn LocalReplica>) {

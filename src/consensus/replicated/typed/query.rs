@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use crate::replicated::client::queries::run_query;
 use crate::replicated::{AsyncReplicated, Call, Cluster, Replicated, View};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
 
 type Query<A, R> = Box<dyn Fn(&View, A) -> Result<R> + Send + Sync>;
@@ -43,7 +42,7 @@ impl Cluster {
     }
 }
 
-impl<P: Platform> Replicated<P> {
+impl Replicated {
     /// Runs a [typed query](Cluster::define_query) on a view that includes every acknowledged write.
     ///
     /// # Errors
@@ -53,9 +52,9 @@ impl<P: Platform> Replicated<P> {
     }
 }
 
-impl<P: Platform> AsyncReplicated<P> {
+impl AsyncReplicated {
     /// Starts an [`ask`](Replicated::ask).
-    pub fn ask<A: Send + 'static, R: Send + 'static>(&self, query: QueryDef<'_, A, R>, argument: A) -> Call<R, P> {
+    pub fn ask<A: Send + 'static, R: Send + 'static>(&self, query: QueryDef<'_, A, R>, argument: A) -> Call<R> {
         let name = query.name.to_owned();
         let defined = self.shared.cluster.typed_queries.get(&name).cloned();
         let Some(run) = defined.and_then(|run| run.downcast::<Query<A, R>>().ok()) else {

@@ -13,9 +13,7 @@ use super::open::OpenMap;
 use crate::replicated::format::without_prefix;
 use crate::replicated::sync::wait::block_on;
 use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, Watch};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::typed::external::ExternalMap;
 use aidb_engine::typed::{Codec, DeletedRange, Key};
 
@@ -68,15 +66,15 @@ pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(map: &OpenMap, change: &Chang
 /// It behaves like a [`Watch`], except that it yields a [`Decode`](aidb_engine::ErrorKind::Decode) error for a row that does not fit
 /// the types, and then continues.
 #[must_use = "a watch reads nothing until it is iterated"]
-pub struct MapWatch<K, V, P: Platform = StdEnv> {
-    raw: Watch<P>,
+pub struct MapWatch<K, V> {
+    raw: Watch,
     map: Arc<OpenMap>,
     decode: DecodeEvent<K, V>,
 }
 
-impl<K: Key, V, P: Platform> MapWatch<K, V, P> {
+impl<K: Key, V> MapWatch<K, V> {
     pub(crate) fn new<C: Codec<V>>(
-        calls: &AsyncReplicated<P>,
+        calls: &AsyncReplicated,
         map: &Arc<OpenMap>,
         prefix: &[u8],
         after: Revision,
@@ -86,7 +84,7 @@ impl<K: Key, V, P: Platform> MapWatch<K, V, P> {
     }
 }
 
-impl<K, V, P: Platform> MapWatch<K, V, P> {
+impl<K, V> MapWatch<K, V> {
     /// Makes the watch fail once this node has had no leader for three seconds; see [`Watch::require_leader`].
     pub fn require_leader(self) -> Self {
         MapWatch { raw: self.raw.require_leader(), ..self }
@@ -102,7 +100,7 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
     /// # Errors
     /// Same as [`Watch::next_timeout`], or [`Decode`](aidb_engine::ErrorKind::Decode).
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<MapChange<K, V>>> {
-        block_on::<P, _>(Some(time), self.recv()).transpose()
+        block_on(Some(time), self.recv()).transpose()
     }
 
     /// Awaits the next change. No change is lost if the future is dropped.
@@ -127,15 +125,15 @@ impl<K, V, P: Platform> MapWatch<K, V, P> {
     }
 }
 
-impl<K, V, P: Platform> Iterator for MapWatch<K, V, P> {
+impl<K, V> Iterator for MapWatch<K, V> {
     type Item = Result<MapChange<K, V>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on::<P, _>(None, poll_fn(|context| self.poll_change(context)))?
+        block_on(None, poll_fn(|context| self.poll_change(context)))?
     }
 }
 
-impl<K, V, P: Platform> Stream for MapWatch<K, V, P> {
+impl<K, V> Stream for MapWatch<K, V> {
     type Item = Result<MapChange<K, V>>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -143,7 +141,7 @@ impl<K, V, P: Platform> Stream for MapWatch<K, V, P> {
     }
 }
 
-impl<K, V, P: Platform> fmt::Debug for MapWatch<K, V, P> {
+impl<K, V> fmt::Debug for MapWatch<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("MapWatch");
         fields.field("map", &self.map.name()).field("revision", &self.revision()).finish_non_exhaustive()

@@ -6,9 +6,7 @@ use super::follower::{Followed, FollowedKeys, Update};
 use super::persistent_map::PersistentMap;
 use crate::replicated::format::successor;
 use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, View, Wait, Watch};
-use crate::runtime::Platform;
 use aidb_engine::base::Result;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::Value;
 
 /// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
@@ -57,7 +55,7 @@ impl Cached {
 /// The keys of a cache.
 struct Prefix(Vec<u8>);
 
-impl<P: Platform> FollowedKeys<Cached, P> for Prefix {
+impl FollowedKeys<Cached> for Prefix {
     fn name(&self) -> &str {
         "untyped keys"
     }
@@ -71,7 +69,7 @@ impl<P: Platform> FollowedKeys<Cached, P> for Prefix {
         Ok(Cached { entries, revision: view.revision() })
     }
 
-    fn watch(&self, calls: &AsyncReplicated<P>, after: Revision) -> Watch<P> {
+    fn watch(&self, calls: &AsyncReplicated, after: Revision) -> Watch {
         calls.watch(&self.0, after)
     }
 
@@ -86,13 +84,13 @@ impl<P: Platform> FollowedKeys<Cached, P> for Prefix {
 ///
 /// Reads never block. As with [`local`](crate::replicated::Replicated::local), they may miss the latest writes, and
 /// during an outage they return the last known state. Writes from one batch become visible atomically.
-pub struct Cache<P: Platform = StdEnv> {
-    followed: Followed<Cached, P>,
+pub struct Cache {
+    followed: Followed<Cached>,
 }
 
-impl<P: Platform> Cache<P> {
+impl Cache {
     /// Loads the keys from `view` and spawns the background task. Must be called on the node's runtime.
-    pub(crate) fn start(calls: AsyncReplicated<P>, prefix: Vec<u8>, view: &View) -> Result<Cache<P>> {
+    pub(crate) fn start(calls: AsyncReplicated, prefix: Vec<u8>, view: &View) -> Result<Cache> {
         Ok(Cache { followed: Followed::on_task(calls, Prefix(prefix), view)? })
     }
 
@@ -111,12 +109,12 @@ impl<P: Platform> Cache<P> {
     ///
     /// # Errors
     /// Fails once the node has stopped. The cache keeps its last contents.
-    pub fn changed(&mut self) -> Wait<'_, Result<Cached>, P> {
+    pub fn changed(&mut self) -> Wait<'_, Result<Cached>> {
         Wait::new(self.followed.changed(Cached::clone))
     }
 }
 
-impl<P: Platform> fmt::Debug for Cache<P> {
+impl fmt::Debug for Cache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cached = self.current();
         f.debug_struct("Cache").field("keys", &cached.len()).field("revision", &cached.revision).finish_non_exhaustive()

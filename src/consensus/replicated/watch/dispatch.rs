@@ -8,7 +8,6 @@
 //! last entry. **Tripped by** `replicated_dispatch_misses_range`.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::task::Waker;
@@ -18,9 +17,8 @@ use crate::raft::Entry;
 use crate::replicated::format::{USER_KEYS, attached, malformed, scheduled, without_prefix};
 use crate::replicated::{Change, ChangeKind, Revision};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// A write decoded from a log entry.
 pub(crate) struct LoggedWrite<'e> {
@@ -110,7 +108,7 @@ impl Subscription {
         let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
         self.bytes += size_of::<Change>() + change.key.len() + value_bytes;
 
-        if self.changes.is_empty() || !knobs::WATCH_BUFFER_BYTES.record(&CurrentEnv, self.bytes > bytes_max) {
+        if self.changes.is_empty() || !knobs::WATCH_BUFFER_BYTES.record(self.bytes > bytes_max) {
             self.changes.push_back(change);
         } else {
             self.cut(change.revision.index);
@@ -236,7 +234,7 @@ impl Dispatch {
     }
 
     /// Dispatches the newly applied `entries`, up to index `applied`. Returns the wakers for the affected watches.
-    pub(crate) fn publish(&mut self, env: &impl Env, applied: u64, entries: &[Entry]) -> Vec<Waker> {
+    pub(crate) fn publish(&mut self, applied: u64, entries: &[Entry]) -> Vec<Waker> {
         let mut wakers = Vec::new();
         for entry in entries {
             if entry.mark.index < self.next_index {
@@ -245,8 +243,7 @@ impl Dispatch {
             self.skip_to(entry.mark.index, &mut wakers);
             debug_assert_eq!(entry.mark.index, self.next_index, "a gap before an entry cuts all subscriptions");
 
-            let dispatched =
-                if self.subscriptions.is_empty() { Ok(()) } else { self.dispatch(env, entry, &mut wakers) };
+            let dispatched = if self.subscriptions.is_empty() { Ok(()) } else { self.dispatch(entry, &mut wakers) };
             if dispatched.is_ok() {
                 self.next_index += 1;
             } else {
@@ -271,14 +268,14 @@ impl Dispatch {
         self.next_index = index;
     }
 
-    fn dispatch(&mut self, env: &impl Env, entry: &Entry, wakers: &mut Vec<Waker>) -> Result<()> {
-        let bytes_max = knobs::WATCH_BUFFER_BYTES.get(env);
+    fn dispatch(&mut self, entry: &Entry, wakers: &mut Vec<Waker>) -> Result<()> {
+        let bytes_max = knobs::WATCH_BUFFER_BYTES.get();
         let mut touched = BTreeSet::new();
         let mut ids = Vec::new();
 
         for logged in logged_writes(entry) {
             let mut logged = logged?;
-            self.find_watchers(env, logged.write, &mut ids);
+            self.find_watchers(logged.write, &mut ids);
             for id in ids.drain(..) {
                 let subscription = self.subscriptions.get_mut(&id).expect("every indexed subscription exists");
                 if subscription.cut_index.is_none()
@@ -301,7 +298,7 @@ impl Dispatch {
     }
 
     /// Appends the IDs of the subscriptions that `write` may affect to `ids`.
-    fn find_watchers(&self, env: &impl Env, write: Write<'_>, ids: &mut Vec<u64>) {
+    fn find_watchers(&self, write: Write<'_>, ids: &mut Vec<u64>) {
         let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteRange(key, _)) = write;
         for (length, _) in self.prefix_lengths.range(..=key.len()) {
             if let Some(watchers) = self.by_prefix.get(&key[..*length]) {
@@ -311,7 +308,7 @@ impl Dispatch {
 
         // A range delete also affects every prefix that starts inside the range.
         let Write::DeleteRange(from, to) = write else { return };
-        planted!(env, "replicated_dispatch_misses_range" => return);
+        planted!("replicated_dispatch_misses_range" => return);
         for (prefix, watchers) in self.by_prefix.range::<[u8], _>((Excluded(from), Unbounded)) {
             if to.is_some_and(|to| **prefix >= *to) {
                 break;
@@ -326,7 +323,6 @@ mod tests {
     use super::*;
     use crate::cluster::format::{begin_entry, put_write};
     use crate::raft::EntryId;
-    use aidb_engine::env::StdEnv;
 
     fn entry(index: u64, writes: &[Write<'_>]) -> Entry {
         let mut data = begin_entry();
@@ -339,7 +335,7 @@ mod tests {
     /// Creates a `Dispatch` that expects entry 1 next, with one waiting subscription per prefix.
     fn watching(prefixes: &[&str]) -> Dispatch {
         let mut dispatch = Dispatch::default();
-        dispatch.publish(&StdEnv, 0, &[]);
+        dispatch.publish(0, &[]);
         for prefix in prefixes {
             let keys = WatchedKeys { low: prefix.as_bytes().to_vec(), high: [prefix.as_bytes(), b"\xff"].concat() };
             let id = dispatch.subscribe(keys);
@@ -350,7 +346,7 @@ mod tests {
 
     #[test]
     fn write_wakes_only_matching_watches() {
-        let woken = |write| watching(&["k", "ka", "kab", "kb", "kb"]).publish(&StdEnv, 1, &[entry(1, &[write])]).len();
+        let woken = |write| watching(&["k", "ka", "kab", "kb", "kb"]).publish(1, &[entry(1, &[write])]).len();
         assert_eq!(woken(Write::Put(b"kc", b"")), 1);
         assert_eq!(woken(Write::Delete(b"kabc")), 3);
         assert_eq!(woken(Write::DeleteRange(b"kaa", Some(b"kb"))), 3);
@@ -364,7 +360,7 @@ mod tests {
         let half = [0; knobs::WATCH_BUFFER_BYTES.spec.production as usize / 2];
         let entries =
             [entry(1, &[Write::Put(b"ka", &half)]), entry(2, &[Write::Delete(b"ka"), Write::Put(b"ka", &half)])];
-        dispatch.publish(&StdEnv, 2, &entries);
+        dispatch.publish(2, &entries);
 
         let delivery = dispatch.take(1, 1, Waker::noop()).unwrap();
         assert_eq!((delivery.changes.len(), delivery.end_index, delivery.is_current), (1, 2, false));

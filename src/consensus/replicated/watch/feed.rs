@@ -20,10 +20,9 @@ use crate::raft::{Entry, GroupId};
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::sync::promise::Call;
 use crate::replicated::sync::wakeup::Wakeup;
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, run_blocking};
 use aidb_engine::base::Error;
-use aidb_engine::env::{Mono, Mutex};
+use aidb_env::{Env, Mono, Mutex, hooks};
 
 /// How long a node stays prompt after a request, and how often a node with readers repeats the request.
 const PROMPT_MODE_DURATION: Duration = Duration::from_secs(3);
@@ -38,30 +37,29 @@ struct RecentEntries {
 
 /// The stream of applied entries. It survives when the node is reopened.
 #[derive(Default)]
-pub(crate) struct Feed<P: Platform> {
+pub(crate) struct Feed {
     applied: AtomicU64,
-    recent: Mutex<P, RecentEntries>,
-    dispatch: Mutex<P, Dispatch>,
+    recent: Mutex<RecentEntries>,
+    dispatch: Mutex<Dispatch>,
     /// The number of watches.
     pub(crate) watches: AtomicU64,
     /// Wakes watches that are catching up or waiting for the node to open.
-    pub(crate) wakeup: Wakeup<P>,
+    pub(crate) wakeup: Wakeup,
     /// Signaled when the applied index advances.
     advanced: Changes,
     /// Allows only one log read at a time, because log reads delay the Raft worker.
     log_read_lock: tokio::sync::Mutex<()>,
 }
 
-impl<P: Platform> Feed<P> {
+impl Feed {
     /// Advances the applied index and delivers the newly applied `entries` to watches.
     pub(crate) fn publish(&self, applied: u64, entries: &[Entry]) {
-        let env = P::current();
         for entry in entries {
-            env.observe(entry);
+            hooks::observe(entry);
         }
         self.cache_recent(applied, entries);
 
-        let wakers = self.dispatch.lock().publish(&env, applied, entries);
+        let wakers = self.dispatch.lock().publish(applied, entries);
         for waker in wakers {
             waker.wake();
         }
@@ -81,7 +79,7 @@ impl<P: Platform> Feed<P> {
         if is_watched {
             recent.entries.extend(entries.iter().cloned());
             recent.bytes += entries.iter().map(size).sum::<usize>();
-            while knobs::RECENT_BYTES_MAX.is_exceeded(&P::current(), recent.bytes) {
+            while knobs::RECENT_BYTES_MAX.is_exceeded(recent.bytes) {
                 let Some(oldest) = recent.entries.pop_front() else { break };
                 recent.bytes -= size(&oldest);
             }
@@ -149,20 +147,20 @@ pub(crate) struct Promptness {
     next_request_at: Mono,
 }
 
-impl<P: Platform> MapNode<P> {
+impl MapNode {
     /// Starts reading applied entries from `index`, yielding `None` if the log has dropped them. Fails with a closed
     /// error if the node closes first.
-    pub(crate) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>, P> {
+    pub(crate) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>> {
         let (promise, call) = Call::or_else(Error::closed);
         let node = self.clone();
         self.spawn("history", async move {
             let _guard = node.feed.log_read_lock.lock().await;
-            let bytes = knobs::WATCH_READ_BYTES.get(&P::current());
+            let bytes = knobs::WATCH_READ_BYTES.get();
             let entries =
-                run_blocking::<P, _>(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
+                run_blocking(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
             if let Ok(Some(entries)) = &entries {
                 let read_bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-                knobs::WATCH_READ_BYTES.record(&P::current(), read_bytes as u64 >= bytes);
+                knobs::WATCH_READ_BYTES.record(read_bytes as u64 >= bytes);
             }
             promise.keep(entries);
         });
@@ -172,13 +170,13 @@ impl<P: Platform> MapNode<P> {
     /// Puts this node in prompt mode for [`PROMPT_MODE_DURATION`].
     pub(crate) fn be_prompt(&self) {
         let mut promptness = self.promptness.lock();
-        promptness.until = P::current().now().after(PROMPT_MODE_DURATION);
+        promptness.until = Env::current().now().after(PROMPT_MODE_DURATION);
         self.membership.node.raft().set_prompt(GroupId::at(GROUP), true);
     }
 
     /// If this node is a follower, asks all nodes to enter prompt mode. Requests are rate-limited.
     pub(crate) fn ask_for_promptness(&self) {
-        let now = P::current().now();
+        let now = Env::current().now();
         let mut promptness = self.promptness.lock();
         if now < promptness.next_request_at {
             return;
@@ -203,7 +201,7 @@ impl<P: Platform> MapNode<P> {
         }
 
         let promptness = self.promptness.lock();
-        let is_prompt = P::current().now() < promptness.until;
+        let is_prompt = Env::current().now() < promptness.until;
         self.membership.node.raft().set_prompt(GroupId::at(GROUP), is_prompt);
     }
 }

@@ -18,32 +18,32 @@ use crate::replicated::leader::command_runner::catch;
 use crate::replicated::sync::wait::block_on;
 use crate::replicated::sync::wakeup::{Registration, Wakeup};
 use crate::replicated::{AsyncReplicated, Call, Change, Revision, View, Wait, Watch};
+use crate::runtime::Runtime;
 use crate::runtime::tasks::run_blocking;
-use crate::runtime::{Platform, Runtime};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::RwLock;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, RwLock};
 
 /// The delay before a failed load is retried. It doubles while the data itself is the cause.
 const RELOAD_DELAY_MIN: Duration = Duration::from_millis(200);
 const RELOAD_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Runs application code for the mirror of `name`.
-fn guarded<P: Platform, T>(name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch::<P, T>(&|| format!("the mirror of {name:?} cannot be read until it is rebuilt, because it panicked"), run)
+fn guarded<T>(name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch::<T>(&|| format!("the mirror of {name:?} cannot be read until it is rebuilt, because it panicked"), run)
 }
 
 /// A decoded change.
 pub(crate) type Update<T> = Box<dyn FnOnce(&mut T)>;
 
 /// The keys that a state is made from, and how.
-pub(crate) trait FollowedKeys<T, P: Platform>: Send + 'static {
+pub(crate) trait FollowedKeys<T>: Send + 'static {
     /// Identifies it in errors.
     fn name(&self) -> &str;
 
     fn load(&self, view: &View) -> Result<T>;
 
-    fn watch(&self, calls: &AsyncReplicated<P>, after: Revision) -> Watch<P>;
+    fn watch(&self, calls: &AsyncReplicated, after: Revision) -> Watch;
 
     fn decode(&self, change: Change, updates: &mut Vec<Update<T>>) -> Result<()>;
 }
@@ -55,9 +55,9 @@ struct Content<T> {
 }
 
 /// What the handles share with the follower.
-struct Shared<T, P: Platform> {
-    calls: AsyncReplicated<P>,
-    content: RwLock<P, Content<T>>,
+struct Shared<T> {
+    calls: AsyncReplicated,
+    content: RwLock<Content<T>>,
     /// Incremented on every change.
     version: AtomicU64,
     /// The state has all log entries before the first of these, and readers wait for all before the second.
@@ -67,46 +67,46 @@ struct Shared<T, P: Platform> {
     has_ended: AtomicBool,
     is_dropped: AtomicBool,
     /// Wakes the handles, and the follower.
-    progress: Wakeup<P>,
-    requests: Wakeup<P>,
+    progress: Wakeup,
+    requests: Wakeup,
 }
 
 /// Stops the follower when it is dropped.
-struct Owner<T, P: Platform>(Arc<Shared<T, P>>);
+struct Owner<T>(Arc<Shared<T>>);
 
-impl<T, P: Platform> Drop for Owner<T, P> {
+impl<T> Drop for Owner<T> {
     fn drop(&mut self) {
         self.0.is_dropped.store(true, Ordering::SeqCst);
         self.0.requests.notify();
     }
 }
 
-pub(crate) struct Followed<T, P: Platform> {
-    owner: Arc<Owner<T, P>>,
+pub(crate) struct Followed<T> {
+    owner: Arc<Owner<T>>,
     /// The version that [`changed`](Self::changed) last returned.
     seen: u64,
 }
 
-impl<T, P: Platform> Clone for Followed<T, P> {
+impl<T> Clone for Followed<T> {
     fn clone(&self) -> Self {
         Followed { owner: self.owner.clone(), seen: self.seen }
     }
 }
 
-impl<T: Send + Sync + 'static, P: Platform> Followed<T, P> {
+impl<T: Send + Sync + 'static> Followed<T> {
     /// Loads the state and spawns a task that follows it. Must be called on the node's runtime.
-    pub(crate) fn on_task(calls: AsyncReplicated<P>, source: impl FollowedKeys<T, P>, view: &View) -> Result<Self> {
-        let state = run_blocking::<P, _>(|| source.load(view))?;
+    pub(crate) fn on_task(calls: AsyncReplicated, source: impl FollowedKeys<T>, view: &View) -> Result<Self> {
+        let state = run_blocking(|| source.load(view))?;
         let (followed, follower) = Followed::new(calls, Box::new(source), state, true);
-        P::Runtime::spawn("cache", follower.run(view.revision));
+        Runtime::spawn("cache", follower.run(view.revision));
         Ok(followed)
     }
 
     /// Spawns a thread that loads the state and follows it.
-    pub(crate) fn on_thread(calls: AsyncReplicated<P>, source: impl FollowedKeys<T, P>, view: View) -> Call<Self, P> {
+    pub(crate) fn on_thread(calls: AsyncReplicated, source: impl FollowedKeys<T>, view: View) -> Call<Self> {
         let (promise, call) = Call::or_else(Error::closed);
         let run = move || {
-            let state = match guarded::<P, _>(source.name(), || source.load(&view)) {
+            let state = match guarded(source.name(), || source.load(&view)) {
                 Ok(state) => state,
                 Err(error) => return promise.keep(Err(error)),
             };
@@ -115,23 +115,18 @@ impl<T: Send + Sync + 'static, P: Platform> Followed<T, P> {
 
             let (followed, follower) = Followed::new(calls, Box::new(source), state, false);
             promise.keep(Ok(followed));
-            block_on::<P, _>(None, follower.run(revision));
+            block_on(None, follower.run(revision));
         };
 
         let failed =
             |error| Call::failed(Error::new(ErrorKind::Io, format!("cannot start a mirror's thread: {error}")));
-        P::current().spawn("aidb-mirror", run).map_or_else(failed, |_| call)
+        Env::current().spawn("aidb-mirror", run).map_or_else(failed, |_| call)
     }
 
-    fn new(
-        calls: AsyncReplicated<P>,
-        source: Box<dyn FollowedKeys<T, P>>,
-        state: T,
-        is_task: bool,
-    ) -> (Self, Follower<T, P>) {
+    fn new(calls: AsyncReplicated, source: Box<dyn FollowedKeys<T>>, state: T, is_task: bool) -> (Self, Follower<T>) {
         let shared = Arc::new(Shared {
             calls,
-            content: RwLock::<P, _>::new(Content { state, failure: None }),
+            content: RwLock::new(Content { state, failure: None }),
             version: AtomicU64::new(0),
             reached_index: AtomicU64::new(0),
             wanted_index: AtomicU64::new(0),
@@ -174,12 +169,12 @@ impl<T: Send + Sync + 'static, P: Platform> Followed<T, P> {
     }
 
     /// Waits until the state has every write that was acknowledged before this call, or cannot be read.
-    pub(crate) fn catch_up(&self) -> Wait<'static, Result<()>, P> {
+    pub(crate) fn catch_up(&self) -> Wait<'static, Result<()>> {
         let shared = self.owner.0.clone();
         let latest = shared.calls.read_view(0, |view| async move { Ok(view.revision.index) });
         self.owner.0.calls.within_deadline(async move {
             let index = latest.await?;
-            planted!(P::current(), "replicated_mirror_read_stale" => let index = 0);
+            planted!("replicated_mirror_read_stale" => let index = 0);
             shared.wanted_index.fetch_max(index, Ordering::SeqCst);
             shared.requests.notify();
 
@@ -201,7 +196,7 @@ impl<T: Send + Sync + 'static, P: Platform> Followed<T, P> {
     }
 }
 
-impl<T, P: Platform> Shared<T, P> {
+impl<T> Shared<T> {
     fn end_error(&self) -> Error {
         self.calls.shared.failure().unwrap_or_else(Error::closed)
     }
@@ -214,20 +209,20 @@ impl<T, P: Platform> Shared<T, P> {
 }
 
 /// The background work. It reports that it has stopped even if the runtime drops it.
-struct Follower<T, P: Platform> {
-    shared: Arc<Shared<T, P>>,
-    source: Box<dyn FollowedKeys<T, P>>,
+struct Follower<T> {
+    shared: Arc<Shared<T>>,
+    source: Box<dyn FollowedKeys<T>>,
     is_task: bool,
 }
 
-impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
+impl<T: Send + Sync + 'static> Follower<T> {
     /// Follows the state from `revision` until it is dropped or the node stops.
     async fn run(mut self, mut revision: Revision) {
         let shared = self.shared.clone();
         let follow = async {
             loop {
                 self.follow(revision).await;
-                planted!(P::current(), "replicated_cache_never_reloads" => return);
+                planted!("replicated_cache_never_reloads" => return);
                 let Some(loaded_at) = self.reload().await else { return };
                 revision = loaded_at;
             }
@@ -250,7 +245,7 @@ impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
             && let Some(change) = next_change(&shared, &mut watch, batch.is_empty()).await
         {
             let ends_batch = change.ends_batch;
-            planted!(P::current(), "replicated_mirror_splits_batch" => let ends_batch = true);
+            planted!("replicated_mirror_splits_batch" => let ends_batch = true);
             let revision = change.revision;
             batch.push(change);
             if !ends_batch {
@@ -263,7 +258,7 @@ impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
             shared.note_reached(Revision::after(revision.cluster, revision.index));
             if self.is_task {
                 // The node's network tasks share this thread.
-                P::Runtime::yield_now().await;
+                Runtime::yield_now().await;
             }
         }
     }
@@ -277,13 +272,13 @@ impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
             }
             Ok(())
         };
-        guarded::<P, _>(name, decode).inspect_err(|error| self.note_failure(error))?;
+        guarded(name, decode).inspect_err(|error| self.note_failure(error))?;
         if updates.is_empty() {
             return Ok(());
         }
 
         self.change(|content| {
-            let applied = guarded::<P, _>(name, || {
+            let applied = guarded(name, || {
                 for update in updates {
                     update(&mut content.state);
                 }
@@ -315,12 +310,12 @@ impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
 
     fn replace(&self, view: &View) -> Result<Revision> {
         let replace = || {
-            let state = guarded::<P, _>(self.source.name(), || self.source.load(view))?;
+            let state = guarded(self.source.name(), || self.source.load(view))?;
             // The old state is freed outside the lock, so that readers do not wait for that.
             drop(self.change(|content| std::mem::replace(content, Content { state, failure: None })));
             Ok(view.revision)
         };
-        if self.is_task { run_blocking::<P, _>(replace) } else { replace() }
+        if self.is_task { run_blocking(replace) } else { replace() }
     }
 
     /// Makes reads fail if another attempt would not help, unlike after a timeout or an I/O error.
@@ -344,7 +339,7 @@ impl<T: Send + Sync + 'static, P: Platform> Follower<T, P> {
 
 /// Awaits the next change. If all earlier ones `are_applied`, it meanwhile tells readers how far the watch has advanced
 /// past other keys, because those do not wake it.
-async fn next_change<T, P: Platform>(shared: &Shared<T, P>, watch: &mut Watch<P>, are_applied: bool) -> Option<Change> {
+async fn next_change<T>(shared: &Shared<T>, watch: &mut Watch, are_applied: bool) -> Option<Change> {
     let mut advancing = Registration::new(&shared.calls.shared.feed.wakeup);
     let is_wanted = || shared.wanted_index.load(Ordering::SeqCst) > shared.reached_index.load(Ordering::SeqCst);
     let poll = poll_fn(|context| {
@@ -361,7 +356,7 @@ async fn next_change<T, P: Platform>(shared: &Shared<T, P>, watch: &mut Watch<P>
     poll.await
 }
 
-impl<T, P: Platform> Drop for Follower<T, P> {
+impl<T> Drop for Follower<T> {
     fn drop(&mut self) {
         self.shared.has_ended.store(true, Ordering::SeqCst);
         self.shared.progress.notify();

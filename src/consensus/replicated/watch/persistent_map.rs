@@ -7,7 +7,6 @@
 //! child's first key. **Checked by** `snapshots_match_a_btreemap`.
 
 use crate::replicated::knobs;
-use aidb_engine::env::knob::CurrentEnv;
 use std::sync::Arc;
 use std::{fmt, slice};
 
@@ -15,7 +14,7 @@ use aidb_engine::lsm::Value;
 
 /// Neighbors merge when they fit into this many slots, which leaves room so that the next insert does not split them.
 fn merged_slots_max() -> usize {
-    knobs::CACHE_SLOTS_MAX.get(&CurrentEnv) * 3 / 4
+    knobs::CACHE_SLOTS_MAX.get() * 3 / 4
 }
 
 #[derive(Clone)]
@@ -120,7 +119,7 @@ fn insert(node: &mut Vec<Slot>, key: &[u8], value: Value) -> bool {
 }
 
 fn split_if_full(node: &mut Vec<Slot>) -> Option<Slot> {
-    if !knobs::CACHE_SLOTS_MAX.is_exceeded(&CurrentEnv, node.len()) {
+    if !knobs::CACHE_SLOTS_MAX.is_exceeded(node.len()) {
         return None;
     }
     let right = node.split_off(node.len() / 2);
@@ -232,7 +231,7 @@ mod tests {
 
     /// Checks the structure below a node and returns its height.
     fn height(node: &[Slot]) -> usize {
-        assert!(node.len() <= knobs::CACHE_SLOTS_MAX.get(&CurrentEnv));
+        assert!(node.len() <= knobs::CACHE_SLOTS_MAX.get());
         let below = |slot: &Slot| {
             let Content::Child(child) = &slot.content else { return 0 };
             assert_eq!(slot.key, child[0].key);

@@ -25,13 +25,11 @@ use crate::replicated::sync::wait::block_on;
 use crate::replicated::typed::format::MAP_KEYS;
 use crate::replicated::typed::reserved::is_map_key;
 use crate::replicated::{Call, Revision};
-use crate::runtime::Platform;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::notifier::WakerKey;
 use aidb_engine::lsm::Value;
 use aidb_engine::lsm::db_iter::bounds::Bounds;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 
 /// A committed write, yielded by a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,8 +78,8 @@ pub enum ChangeKind {
 ///
 /// Writes to other keys never end a watch that has caught up, unless its node needs a full resync.
 #[must_use = "a watch reads nothing until it is iterated"]
-pub struct Watch<P: Platform = StdEnv> {
-    shared: Arc<Shared<P>>,
+pub struct Watch {
+    shared: Arc<Shared>,
     keys: WatchedKeys,
     subscription: u64,
     /// Buffered changes with revisions after `yielded`, up to and including `read`.
@@ -89,7 +87,7 @@ pub struct Watch<P: Platform = StdEnv> {
     yielded: Revision,
     read: Revision,
     /// The log read in progress, if any.
-    log_read: Option<Call<Option<Vec<Entry>>, P>>,
+    log_read: Option<Call<Option<Vec<Entry>>>>,
     /// The waker registration used while the node is opening or the watch is catching up.
     waker: WakerKey,
     requires_leader: bool,
@@ -98,9 +96,9 @@ pub struct Watch<P: Platform = StdEnv> {
     has_ended: bool,
 }
 
-impl<P: Platform> Watch<P> {
+impl Watch {
     /// Watches the user keys under a prefix.
-    pub(crate) fn new(shared: Arc<Shared<P>>, prefix: &[u8], after: Revision) -> Watch<P> {
+    pub(crate) fn new(shared: Arc<Shared>, prefix: &[u8], after: Revision) -> Watch {
         let (low, high) = span(Bounds::from_prefix(prefix));
         let hides_maps = *low < *MAP_KEYS.1 && *MAP_KEYS.0 < *high;
         let mut watch = Watch::with_keys(shared, WatchedKeys { low, high }, after);
@@ -109,19 +107,19 @@ impl<P: Platform> Watch<P> {
     }
 
     /// Watches a raw store key prefix, such as a lock queue.
-    pub(crate) fn of_group_prefix(shared: Arc<Shared<P>>, prefix: Vec<u8>, after: Revision) -> Watch<P> {
+    pub(crate) fn of_group_prefix(shared: Arc<Shared>, prefix: Vec<u8>, after: Revision) -> Watch {
         let high = Bounds::from_prefix(&prefix).high.expect("no store key starts with 0xff");
         Watch::with_keys(shared, WatchedKeys { low: prefix, high }, after)
     }
 
-    fn with_keys(shared: Arc<Shared<P>>, keys: WatchedKeys, after: Revision) -> Watch<P> {
+    fn with_keys(shared: Arc<Shared>, keys: WatchedKeys, after: Revision) -> Watch {
         let subscription = shared.feed.subscribe(keys.clone());
         if let Ok(node) = shared.node() {
             node.ask_for_promptness();
         }
 
         let read = after.max(Revision::after(after.cluster, BASE.index));
-        planted!(P::current(), "replicated_watch_repeats_entry" => let read = Revision { writes: 0, ..read });
+        planted!("replicated_watch_repeats_entry" => let read = Revision { writes: 0, ..read });
         Watch {
             shared,
             keys,
@@ -139,7 +137,7 @@ impl<P: Platform> Watch<P> {
 
     /// Makes the watch fail with [`TimedOut`](ErrorKind::TimedOut) once this node has had no leader for three seconds.
     /// Without this, a partitioned node is indistinguishable from an idle prefix.
-    pub fn require_leader(mut self) -> Watch<P> {
+    pub fn require_leader(mut self) -> Watch {
         self.requires_leader = true;
         self
     }
@@ -161,7 +159,7 @@ impl<P: Platform> Watch<P> {
     /// # Errors
     /// Returns the error that [terminates](Self) the watch once, and [`Closed`](ErrorKind::Closed) from then on.
     pub fn next_timeout(&mut self, time: Duration) -> Result<Option<Change>> {
-        block_on::<P, _>(Some(time), self.recv()).transpose()
+        block_on(Some(time), self.recv()).transpose()
     }
 
     /// Awaits the next change. No change is lost if the future is dropped.
@@ -250,7 +248,7 @@ impl<P: Platform> Watch<P> {
     }
 
     /// Returns the node, or `None` until it is open and knows its cluster ID.
-    fn open_node(&mut self) -> Result<Option<Arc<MapNode<P>>>> {
+    fn open_node(&mut self) -> Result<Option<Arc<MapNode>>> {
         let Ok(node) = self.shared.node() else { return Ok(None) };
         let cluster = node.membership.links.cluster();
         if cluster == 0 {
@@ -269,7 +267,7 @@ impl<P: Platform> Watch<P> {
     fn accept(&mut self, Delivery { mut changes, end_index, is_current }: Delivery) -> Poll<Result<()>> {
         // Skip changes that the watch is already past, because it started ahead of this node or read them from the log.
         changes.retain(|change| change.revision > self.read);
-        if !changes.is_empty() && P::current().buggify("replicated.revision_gone") {
+        if !changes.is_empty() && hooks::buggify("replicated.revision_gone") {
             return Poll::Ready(Err(self.revision_unavailable("the simulation has dropped the log")));
         }
 
@@ -282,7 +280,7 @@ impl<P: Platform> Watch<P> {
     }
 
     /// Reads the next entries from the recent entry cache, or else starts or polls a log read.
-    fn catch_up(&mut self, node: &Arc<MapNode<P>>, context: &mut Context<'_>) -> Poll<Result<()>> {
+    fn catch_up(&mut self, node: &Arc<MapNode>, context: &mut Context<'_>) -> Poll<Result<()>> {
         if let Some(log_read) = &mut self.log_read {
             let read = ready!(Pin::new(log_read).poll(context));
             self.log_read = None;
@@ -302,7 +300,7 @@ impl<P: Platform> Watch<P> {
             return Poll::Ready(self.buffer_entry(&entry));
         }
 
-        planted!(P::current(), "replicated_watch_skips_gap" => self.read.index = node.feed.applied());
+        planted!("replicated_watch_skips_gap" => self.read.index = node.feed.applied());
         self.log_read = Some(node.read_log(self.read.index));
         Poll::Ready(Ok(()))
     }
@@ -340,15 +338,15 @@ impl<P: Platform> Watch<P> {
     }
 }
 
-impl<P: Platform> Iterator for Watch<P> {
+impl Iterator for Watch {
     type Item = Result<Change>;
 
     fn next(&mut self) -> Option<Result<Change>> {
-        block_on::<P, _>(None, poll_fn(|context| self.poll_change(context)))?
+        block_on(None, poll_fn(|context| self.poll_change(context)))?
     }
 }
 
-impl<P: Platform> Stream for Watch<P> {
+impl Stream for Watch {
     type Item = Result<Change>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
@@ -356,14 +354,14 @@ impl<P: Platform> Stream for Watch<P> {
     }
 }
 
-impl<P: Platform> Drop for Watch<P> {
+impl Drop for Watch {
     fn drop(&mut self) {
         self.shared.feed.wakeup.leave(&mut self.waker);
         self.shared.feed.unsubscribe(self.subscription);
     }
 }
 
-impl<P: Platform> fmt::Debug for Watch<P> {
+impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch").field("revision", &self.revision()).finish_non_exhaustive()
     }

@@ -11,8 +11,7 @@
 
 use crate::aof::knobs;
 use crate::base::sorted_map::SortedMap;
-use crate::env::CurrentEnv;
-use crate::env::{Env, Mutex};
+use aidb_env::Mutex;
 use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -40,17 +39,17 @@ pub struct CacheStats {
 }
 
 /// An LRU cache of decoded blocks, keyed by segment and block number.
-pub struct BlockCache<E: Env> {
-    table: Mutex<E, Table>,
+pub struct BlockCache {
+    table: Mutex<Table>,
     bytes_max: usize,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
-impl<E: Env> BlockCache<E> {
+impl BlockCache {
     /// Creates a cache that holds up to `bytes_max` bytes of blocks. A size of 0 disables it.
-    pub fn new(bytes_max: usize) -> BlockCache<E> {
-        let table = Mutex::<E, _>::new(Table::default());
+    pub fn new(bytes_max: usize) -> BlockCache {
+        let table = Mutex::new(Table::default());
         BlockCache { table, bytes_max, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
@@ -83,7 +82,7 @@ impl<E: Env> BlockCache<E> {
         }
 
         while table.bytes + block.len() > self.bytes_max {
-            let candidates = knobs::EVICTION_CANDIDATES.cap(&CurrentEnv, table.lru.len());
+            let candidates = knobs::EVICTION_CANDIDATES.cap(table.lru.len());
             let oldest = || table.lru.values().take(candidates);
             let victim = oldest().find(|id| !has_reader(id.0)).or(oldest().next()).copied();
             let Some(victim) = victim else { break };
@@ -135,7 +134,7 @@ impl Table {
     }
 }
 
-impl<E: Env> std::fmt::Debug for BlockCache<E> {
+impl std::fmt::Debug for BlockCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BlockCache({:?})", self.stats())
     }
@@ -144,7 +143,6 @@ impl<E: Env> std::fmt::Debug for BlockCache<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     fn block(byte: u8) -> Bytes {
         Bytes::from(vec![byte; 100])
@@ -152,7 +150,7 @@ mod tests {
 
     #[test]
     fn eviction_is_lru_and_takes_blocks_of_active_readers_last() {
-        let cache = BlockCache::<StdEnv>::new(399);
+        let cache = BlockCache::new(399);
         for number in 0..3 {
             cache.put(1, number, block(number as u8), &|_| false);
         }
@@ -169,7 +167,7 @@ mod tests {
         assert_eq!(cache.stats(), CacheStats { hits: 2, misses: 1, bytes: 100 });
         cache.put(4, 0, Bytes::from(vec![0; 400]), &|_| false);
         assert_eq!(cache.stats().bytes, 100);
-        let none = BlockCache::<StdEnv>::new(0);
+        let none = BlockCache::new(0);
         none.put(1, 0, block(1), &|_| false);
         assert_eq!(none.get(1, 0), None);
     }

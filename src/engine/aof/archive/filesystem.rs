@@ -20,8 +20,8 @@ use crate::aof::knobs;
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv, SyncKind, read_file};
 use crate::log::LogError;
+use aidb_env::{Env, Mutex, OpenMode, SyncKind, read_file};
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -40,9 +40,9 @@ const KEY_BYTES_MAX: usize = 1024;
 /// # use aidb_engine as aidb;
 /// use aidb::aof::archive::{ArchiveStorage, PutOutcome};
 /// use aidb::aof::archive::filesystem::FilesystemArchiveStorage;
-/// use aidb::env::StdEnv;
+/// use aidb::env::Env;
 /// # let dir = tempfile::tempdir()?;
-/// let archive = FilesystemArchiveStorage::new(StdEnv, dir.path())?;
+/// let archive = FilesystemArchiveStorage::new(Env::current(), dir.path())?;
 /// assert_eq!(archive.put_new("logs/1.seg", &b"bytes".as_slice())?, PutOutcome::Created);
 /// assert_eq!(archive.put_new("logs/1.seg", &b"other".as_slice())?, PutOutcome::Exists);
 /// assert_eq!(archive.read("logs/1.seg", 1..3)?, b"yt");
@@ -51,19 +51,19 @@ const KEY_BYTES_MAX: usize = 1024;
 ///
 /// # Durability
 /// Once `put_new` has returned, an object survives a power loss. Once `delete` has returned, it stays deleted.
-pub struct FilesystemArchiveStorage<E: Env = StdEnv> {
-    env: E,
+pub struct FilesystemArchiveStorage {
+    env: Env,
     root: PathBuf,
     /// Directories that have already been cleared of leftover temporary files.
-    clean: Mutex<E, SortedSet<PathBuf>>,
+    clean: Mutex<SortedSet<PathBuf>>,
 }
 
-impl<E: Env> FilesystemArchiveStorage<E> {
+impl FilesystemArchiveStorage {
     /// Opens the archive in `root`, creating the directory if there is none.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn new(env: E, root: impl AsRef<Path>) -> Result<FilesystemArchiveStorage<E>> {
+    pub fn new(env: Env, root: impl AsRef<Path>) -> Result<FilesystemArchiveStorage> {
         let archive = FilesystemArchiveStorage::at(env, root.as_ref());
         let created = archive.env.disk().create_dir_all(&archive.root);
         created.map_err(|error| Error::io("create directory", &archive.root, error))?;
@@ -71,8 +71,8 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     }
 
     /// Opens the archive in `root`. While the directory is missing, the archive is empty and rejects puts.
-    pub(super) fn at(env: E, root: &Path) -> FilesystemArchiveStorage<E> {
-        FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::<E, _>::new(SortedSet::new()) }
+    pub(super) fn at(env: Env, root: &Path) -> FilesystemArchiveStorage {
+        FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::new(SortedSet::new()) }
     }
 
     /// Removes a temporary file, unless the directory forbids deletes.
@@ -118,7 +118,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     fn write(&self, temporary: &Path, source: &dyn ObjectSource) -> Result<(), Failure> {
         let file = self.env.disk().open(temporary, OpenMode::CreateNew)?;
         let bytes = source.bytes();
-        let chunk_bytes = knobs::COPY_BYTES.cap(&self.env, bytes);
+        let chunk_bytes = knobs::COPY_BYTES.cap(bytes);
         let mut buffer = vec![0; chunk_bytes as usize];
         let mut at = 0;
         while at < bytes {
@@ -248,7 +248,7 @@ fn storage_error(operation: &'static str, key: &str, error: &io::Error) -> Error
     LogError::RemoteStorage { operation, key: key.to_string(), what: error.to_string(), retryable }.into()
 }
 
-impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
+impl ArchiveStorage for FilesystemArchiveStorage {
     fn place(&self) -> Result<Option<ArchiveId>> {
         let name = self.root.display().to_string();
         let archive_id = self.archive_id().map_err(|error| storage_error("use", &name, &error))?;
@@ -307,7 +307,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for FilesystemArchiveStorage<E> {
+impl fmt::Debug for FilesystemArchiveStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FilesystemArchiveStorage").field("root", &self.root).finish_non_exhaustive()
     }
@@ -325,14 +325,14 @@ mod tests {
         (0..2 * knobs::COPY_BYTES.spec.production + 77).map(|at| byte ^ (at / 1000) as u8).collect()
     }
 
-    fn open(env: &TestEnv) -> FilesystemArchiveStorage<TestEnv> {
-        FilesystemArchiveStorage::new(env.clone(), "archive").unwrap()
+    fn open(env: &TestEnv) -> FilesystemArchiveStorage {
+        FilesystemArchiveStorage::new(env.env(), "archive").unwrap()
     }
 
     #[test]
     fn objects_are_put_once_read_by_range_listed_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let archive = FilesystemArchiveStorage::new(StdEnv, dir.path().join("deep/er")).unwrap();
+        let archive = FilesystemArchiveStorage::new(Env::current(), dir.path().join("deep/er")).unwrap();
         assert_eq!(archive.list("").unwrap(), []);
         assert_eq!(archive.head(KEY).unwrap(), None);
         assert_eq!(*archive.read(KEY, 0..1).unwrap_err().kind(), ErrorKind::NotFound);
@@ -371,16 +371,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
         let away = dir.path().join("away");
-        let archive = FilesystemArchiveStorage::new(StdEnv, &root).unwrap();
+        let archive = FilesystemArchiveStorage::new(Env::current(), &root).unwrap();
         let identity = archive.place().unwrap().unwrap();
         assert_eq!((identity.name.as_str(), identity.id.len()), (root.to_str().unwrap(), 32));
-        StdEnv.disk().rename(&root, &away).unwrap();
+        Env::current().disk().rename(&root, &away).unwrap();
         assert!(archive.place().is_err() && archive.put_new(KEY, &b"x".as_slice()).is_err());
-        assert!(StdEnv.disk().list(&root).is_err(), "the root must not be recreated");
-        let below = FilesystemArchiveStorage::new(StdEnv, &root).unwrap().place().unwrap().unwrap();
+        assert!(Env::current().disk().list(&root).is_err(), "the root must not be recreated");
+        let below = FilesystemArchiveStorage::new(Env::current(), &root).unwrap().place().unwrap().unwrap();
         assert!(below.id != identity.id && below.name == identity.name);
-        StdEnv.disk().rename(&root, &dir.path().join("below")).unwrap();
-        StdEnv.disk().rename(&away, &root).unwrap();
+        Env::current().disk().rename(&root, &dir.path().join("below")).unwrap();
+        Env::current().disk().rename(&away, &root).unwrap();
         assert_eq!(archive.place().unwrap(), Some(identity));
     }
 

@@ -21,15 +21,14 @@
 use super::upload::{Archiver, Progress, log_prefix, with_attempt_status, with_status};
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};
 use crate::base::Result;
-use crate::env::Env;
-use crate::planted;
+use aidb_env::planted;
 
 /// Returns the entries of segments whose records are all below the first ID, oldest first.
 fn expired(state: &ManifestState) -> impl Iterator<Item = &SegmentEntry> {
     state.kept().take_while(|entry| entry.next_id <= state.first_id)
 }
 
-impl<E: Env> Archiver<E> {
+impl Archiver {
     /// Marks expired and truncated segments for deletion in the manifest.
     pub(super) fn expire(&mut self) -> Result<Progress> {
         // Collect the numbers inside the commit to avoid racing with a truncation.
@@ -50,7 +49,7 @@ impl<E: Env> Archiver<E> {
         })?;
 
         let progress = if numbers.is_empty() { Progress::Idle } else { Progress::Worked };
-        planted!(self.env, "aof_archive_expired_goes_on" => return Ok(progress));
+        planted!("aof_archive_expired_goes_on" => return Ok(progress));
         for number in &numbers {
             self.forget_upload(*number);
         }
@@ -66,7 +65,7 @@ impl<E: Env> Archiver<E> {
         let oldest = self.manifest.with(|state| state.entries.values().next().filter(is_due).cloned());
         let Some(entry) = oldest else { return Ok(Progress::Idle) };
         let is_unused = self.remote.close(entry.number);
-        planted!(self.env, "aof_archive_remote_deleted_under_reader" => let is_unused = true);
+        planted!("aof_archive_remote_deleted_under_reader" => let is_unused = true);
         if !is_unused {
             return Ok(Progress::Idle);
         }
@@ -92,9 +91,9 @@ impl<E: Env> Archiver<E> {
         let Some((key, attempt, is_archived)) = self.manifest.with(|state| self.next_collectable(state)) else {
             return Ok(Progress::Idle);
         };
-        planted!(self.env, "aof_archive_key_reused" => let is_archived = false);
+        planted!("aof_archive_key_reused" => let is_archived = false);
         assert!(!is_archived, "an abandoned upload must not be a segment's archived object");
-        planted!(self.env, "aof_archive_attempt_forgotten" => {
+        planted!("aof_archive_attempt_forgotten" => {
             self.removals.succeeded();
             self.stats.collected += 1;
             self.manifest.commit(&[Edit::DropAttempt(key.clone())])?;

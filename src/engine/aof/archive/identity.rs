@@ -21,9 +21,9 @@
 use super::{ArchiveId, ArchiveStorage};
 use crate::aof::manifest::{Manifest, ManifestState, SegmentEntry, SegmentStatus};
 use crate::base::{Error, Result};
-use crate::env::{Env, read_file, write_file_atomic};
 use crate::log::LogError;
 use crate::log::names::ARCHIVE;
+use aidb_env::{Env, read_file, write_file_atomic};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -42,23 +42,13 @@ impl KnownArchive {
     }
 
     /// Adopts `storage` if the store has no recorded archive and no archived segments yet.
-    pub(super) fn begin<E: Env>(
-        &mut self,
-        env: &E,
-        storage: &dyn ArchiveStorage,
-        manifest: &Manifest<E>,
-    ) -> Result<()> {
+    pub(super) fn begin(&mut self, env: &Env, storage: &dyn ArchiveStorage, manifest: &Manifest) -> Result<()> {
         let is_new = manifest.with(|state| state.entries.is_empty()) && self.read(env)?.is_none();
         if is_new { self.check(env, storage, manifest) } else { Ok(()) }
     }
 
     /// Fails unless `storage` is the archive that holds the segments listed in `manifest`.
-    pub(super) fn check<E: Env>(
-        &mut self,
-        env: &E,
-        storage: &dyn ArchiveStorage,
-        manifest: &Manifest<E>,
-    ) -> Result<()> {
+    pub(super) fn check(&mut self, env: &Env, storage: &dyn ArchiveStorage, manifest: &Manifest) -> Result<()> {
         let Some(found) = storage.place()? else { return Ok(()) };
         if self.id.as_ref() == Some(&found.id) {
             return Ok(());
@@ -77,7 +67,7 @@ impl KnownArchive {
     }
 
     /// Checks `storage` against the stored archive ID only. Used when the manifest was lost.
-    pub(super) fn check_stored_id<E: Env>(&self, env: &E, storage: &dyn ArchiveStorage) -> Result<()> {
+    pub(super) fn check_stored_id(&self, env: &Env, storage: &dyn ArchiveStorage) -> Result<()> {
         let Some(known) = self.read(env)? else { return Ok(()) };
         match storage.place()? {
             Some(found) if found.id != known => Err(self.wrong_archive_error(&found)),
@@ -85,7 +75,7 @@ impl KnownArchive {
         }
     }
 
-    fn read<E: Env>(&self, env: &E) -> Result<Option<String>> {
+    fn read(&self, env: &Env) -> Result<Option<String>> {
         match read_file(env.disk(), &self.path) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim_end().to_string())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

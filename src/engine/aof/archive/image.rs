@@ -13,13 +13,13 @@ use super::format::ObjectSummary;
 use super::object::{ObjectFile, ObjectSpec, ObjectWriter};
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::log::FrameKind;
 use crate::log::crypt::KeyRing;
 use crate::log::format::{ALIGN, FrameHeader, HEADER_BYTES, KEY_CHECK_BYTES, SegmentHeader, TAG_BYTES};
 use crate::log::index::format::Footer;
 use crate::log::read::{ReadAt, SegmentReader};
 use crate::log::segment::frame_location;
+use aidb_env::Env;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ use std::sync::Arc;
 /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame,
 /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the segment is still active, or an I/O error. The
 /// temporary file is removed on failure.
-pub fn archive_segment<E: Env>(
-    env: &E,
-    segment: &Arc<SegmentReader<E>>,
+pub fn archive_segment(
+    env: &Env,
+    segment: &Arc<SegmentReader>,
     path: &Path,
     compression_level: Option<i32>,
     keys: Option<&KeyRing>,
-) -> Result<ObjectFile<E>> {
+) -> Result<ObjectFile> {
     let header = segment.header();
     let Some(end) = segment.end_lsn() else {
         return Err(Error::invalid_argument("segment is still being written"));
@@ -51,7 +51,7 @@ pub fn archive_segment<E: Env>(
         keys,
     };
     let mut writer = ObjectWriter::create(env, path, &spec)?;
-    match push_image(env, segment, end.0, &mut writer) {
+    match push_image(segment, end.0, &mut writer) {
         Ok(summary) => writer.finish(summary),
         Err(error) => {
             writer.abandon(env);
@@ -61,12 +61,12 @@ pub fn archive_segment<E: Env>(
 }
 
 /// Forwards image bytes to the object writer while computing the footer checksum.
-struct ChecksumWriter<'w, E: Env> {
-    writer: &'w mut ObjectWriter<E>,
+struct ChecksumWriter<'w> {
+    writer: &'w mut ObjectWriter,
     crc: Crc64,
 }
 
-impl<E: Env> ChecksumWriter<'_, E> {
+impl ChecksumWriter<'_> {
     fn push(&mut self, bytes: &[u8]) -> Result<()> {
         self.crc.update(bytes);
         self.writer.push(bytes)
@@ -74,12 +74,7 @@ impl<E: Env> ChecksumWriter<'_, E> {
 }
 
 /// Pushes the image of `segment`, which ends at `end`.
-fn push_image<E: Env>(
-    env: &E,
-    segment: &Arc<SegmentReader<E>>,
-    end: u64,
-    writer: &mut ObjectWriter<E>,
-) -> Result<ObjectSummary> {
+fn push_image(segment: &Arc<SegmentReader>, end: u64, writer: &mut ObjectWriter) -> Result<ObjectSummary> {
     let mut writer = ChecksumWriter { writer, crc: Crc64::new() };
     let header = *segment.header();
     let mut page = vec![0; HEADER_BYTES];
@@ -128,7 +123,7 @@ fn push_image<E: Env>(
         let payload = footer.as_deref().unwrap_or(frames.payload());
         let tag: &[u8] = if frame.tagged { &[0; TAG_BYTES] } else { &[] };
         let frame = FrameHeader { payload_crc: crc32c(&[], &[payload, tag]), ..frame };
-        writer.push(&frame.encode(&frame_location(env, &image, lsn)))?;
+        writer.push(&frame.encode(&frame_location(&image, lsn)))?;
         writer.push(payload)?;
         writer.push(tag)?;
         let padding = (frame.stored_bytes().next_multiple_of(ALIGN) - frame.stored_bytes()) as usize;

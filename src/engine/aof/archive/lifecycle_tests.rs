@@ -13,6 +13,7 @@ use crate::log::chain::{SegmentChain, SegmentQuery};
 use crate::log::names::{MANIFEST_DIR, segment_name};
 use crate::log::test_env::TestEnv;
 use crate::log::{Append, FrameKind, KeyRing, Log, LogOptions, Lsn};
+use aidb_env::testing::plant;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,10 +24,10 @@ const RECORD_BYTES: usize = 700;
 
 pub(super) struct Store {
     pub(super) env: TestEnv,
-    log: Log<TestEnv>,
-    manifest: Arc<Manifest<TestEnv>>,
-    remote: Arc<RemoteSegments<TestEnv>>,
-    pub(super) archiver: Archiver<TestEnv>,
+    log: Log,
+    manifest: Arc<Manifest>,
+    remote: Arc<RemoteSegments>,
+    pub(super) archiver: Archiver,
     report: ReconcileReport,
 }
 
@@ -43,12 +44,11 @@ fn open_with(env: &TestEnv, storage: &Arc<TestStorage>, keys: Option<KeyRing>) -
     let prepared = prepare(env, Path::new(DIR))?;
     let log_options =
         LogOptions { segment_bytes: 8192, ids_contiguous: true, replay_from: Lsn(u64::MAX), ..LogOptions::default() };
-    let (log, _) = Log::open(env.clone(), Path::new(DIR), log_options, &mut |_| Ok(()))?;
+    let (log, _) = Log::open(env.env(), Path::new(DIR), log_options, &mut |_| Ok(()))?;
     let source = Source { storage: &storage, prefix: "aidb", keys: keys.as_ref() };
     let (manifest, report) = prepared.reconcile(&log, Some(source))?;
-    let remote = RemoteSegments::new(env.clone(), storage.clone(), keys.clone(), manifest.clone(), 1 << 20);
-    let archiver =
-        Archiver::new(env.clone(), DIR.into(), log.clone(), manifest.clone(), remote.clone(), options(keys))?;
+    let remote = RemoteSegments::new(storage.clone(), keys.clone(), manifest.clone(), 1 << 20);
+    let archiver = Archiver::new(env.env(), DIR.into(), log.clone(), manifest.clone(), remote.clone(), options(keys))?;
     Ok(Store { env: env.clone(), log, manifest, remote, archiver, report })
 }
 
@@ -68,7 +68,7 @@ impl Store {
         Ok(())
     }
 
-    fn chain(&self) -> Arc<dyn SegmentChain<TestEnv>> {
+    fn chain(&self) -> Arc<dyn SegmentChain> {
         Arc::new(remote::chain(self.log.clone(), self.manifest.clone(), Some(self.remote.clone())))
     }
 
@@ -539,7 +539,7 @@ fn missing_local_files_are_read_remotely_or_reported() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.archiver = Archiver::new(
-        env.clone(),
+        env.env(),
         DIR.into(),
         store.log.clone(),
         store.manifest.clone(),
@@ -614,7 +614,7 @@ fn an_object_whose_commit_was_lost_to_corruption_is_adopted() {
     drop(store);
     env.lose_power();
     lose_manifest(&env);
-    let (manifest, _) = Manifest::open(env.clone(), Path::new(DIR)).unwrap();
+    let (manifest, _) = Manifest::open(env.env(), Path::new(DIR)).unwrap();
     manifest.create(state).unwrap();
     drop(manifest);
     let mut store = open(&env, &storage).unwrap();
@@ -642,7 +642,7 @@ fn lost_entry_for_an_empty_segment_is_reported() {
         drop(store);
         env.lose_power();
         lose_manifest(env);
-        Manifest::open(env.clone(), Path::new(DIR)).unwrap().0.create(state).unwrap();
+        Manifest::open(env.env(), Path::new(DIR)).unwrap().0.create(state).unwrap();
         let Err(error) = open(env, storage) else { return false };
         assert!(error.is_corruption() && error.to_string().contains(&segment_name(2)), "{error}");
 
@@ -657,8 +657,9 @@ fn rule(bug: &'static str, holds: impl Fn(&TestEnv, &Arc<TestStorage>) -> bool) 
     let (env, storage) = new();
     assert!(holds(&env, &storage), "the invariant fails without a planted bug");
     let (env, storage) = new();
-    env.plant(bug);
+    plant(bug);
     assert!(!holds(&env, &storage), "{bug} was not detected");
+    plant("");
 }
 
 /// Archives all segments, opens the store twice, and returns true if all 42 records are still there.

@@ -6,7 +6,7 @@
 use super::retrying::Retrying;
 use super::{ArchiveStorage, FilesystemArchiveStorage};
 use crate::base::{Error, Result};
-use crate::env::Env;
+use aidb_env::Env;
 use std::sync::Arc;
 
 const S3: &str = "s3://";
@@ -33,7 +33,7 @@ pub fn check(location: &str) -> Result<()> {
 ///
 /// # Errors
 /// Same as [`check`], plus invalid S3 settings and I/O errors.
-pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
+pub fn open(env: Env, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
     check(location)?;
     #[cfg(feature = "s3")]
     if let Some(path) = location.strip_prefix(S3) {
@@ -50,8 +50,8 @@ pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
 ///
 /// # Errors
 /// Same as [`check`], plus invalid S3 settings.
-pub fn connect<E: Env>(
-    env: E,
+pub fn connect(
+    env: Env,
     location: &str,
     is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
 ) -> Result<Arc<dyn ArchiveStorage>> {

@@ -26,19 +26,16 @@ use crate::aof::manifest::SegmentEntry;
 use crate::base::checksum::Crc64;
 use crate::base::zstandard::{Compressor, Decompressor};
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::log::LogError;
 use crate::log::crypt::{KeyRing, SegmentKey, current_key, find_key};
 use crate::log::format::TAG_BYTES;
 use crate::log::read::ReadAt;
 use crate::log::segment::random_bytes;
+use aidb_env::{Env, File, OpenMode};
 use bytes::Bytes;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// Describes an object to build.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +55,8 @@ pub struct ObjectSpec<'a> {
 }
 
 /// Builds an object in a temporary file from an image that is pushed front to back.
-pub struct ObjectWriter<E: Env> {
-    file: FileOf<E>,
+pub struct ObjectWriter {
+    file: File,
     path: PathBuf,
     header: ObjectHeader,
     key: Option<SegmentKey>,
@@ -77,12 +74,12 @@ pub struct ObjectWriter<E: Env> {
     stored_crc: Crc64,
 }
 
-impl<E: Env> ObjectWriter<E> {
+impl ObjectWriter {
     /// Starts writing an object to `path`, replacing any existing file.
     ///
     /// # Errors
     /// [`CompressionError`](LogError::CompressionError) for an invalid zstd level, or an I/O error.
-    pub fn create(env: &E, path: &Path, spec: &ObjectSpec<'_>) -> Result<ObjectWriter<E>> {
+    pub fn create(env: &Env, path: &Path, spec: &ObjectSpec<'_>) -> Result<ObjectWriter> {
         let mut header = ObjectHeader {
             codec: if spec.compression_level.is_some() { Codec::Zstd } else { Codec::Raw },
             log_id: spec.log_id,
@@ -110,7 +107,7 @@ impl<E: Env> ObjectWriter<E> {
             compressed: vec![0; BLOCK_BYTES],
             index: Vec::new(),
             blocks: 0,
-            out: Vec::with_capacity(knobs::OBJECT_WRITE_BYTES.get(env)),
+            out: Vec::with_capacity(knobs::OBJECT_WRITE_BYTES.get()),
             written: 0,
             image_crc: Crc64::new(),
             stored_crc: Crc64::new(),
@@ -174,13 +171,13 @@ impl<E: Env> ObjectWriter<E> {
         format::put_entry(&mut self.index, stored_bytes as u32, compressed.is_none(), crc);
         self.blocks += 1;
         self.block.clear();
-        if knobs::OBJECT_WRITE_BYTES.is_reached(&CurrentEnv, self.out.len()) { self.flush() } else { Ok(()) }
+        if knobs::OBJECT_WRITE_BYTES.is_reached(self.out.len()) { self.flush() } else { Ok(()) }
     }
 
     fn store(&mut self, bytes: &[u8]) -> Result<()> {
         self.stored_crc.update(bytes);
         self.out.extend_from_slice(bytes);
-        if knobs::OBJECT_WRITE_BYTES.is_reached(&CurrentEnv, self.out.len()) { self.flush() } else { Ok(()) }
+        if knobs::OBJECT_WRITE_BYTES.is_reached(self.out.len()) { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -191,7 +188,7 @@ impl<E: Env> ObjectWriter<E> {
     }
 
     /// Stops writing and removes the temporary file. If that fails, the next open of the directory removes it.
-    pub fn abandon(self, env: &E) {
+    pub fn abandon(self, env: &Env) {
         drop(self.file);
         let _ = env.disk().remove(&self.path);
     }
@@ -203,7 +200,7 @@ impl<E: Env> ObjectWriter<E> {
     ///
     /// # Panics
     /// If fewer than [`ObjectSpec::image_bytes`] bytes were pushed, or `summary` is inconsistent with that size.
-    pub fn finish(mut self, summary: ObjectSummary) -> Result<ObjectFile<E>> {
+    pub fn finish(mut self, summary: ObjectSummary) -> Result<ObjectFile> {
         assert_eq!(self.blocks, self.header.blocks(), "all of the image was pushed");
         let image_bytes = self.header.image_bytes;
         assert_eq!(ObjectSummary::decode(&summary.encode(), image_bytes), Ok(summary), "positions fit the image");
@@ -230,8 +227,8 @@ impl<E: Env> ObjectWriter<E> {
 }
 
 /// A complete object in its temporary file, ready to be put.
-pub struct ObjectFile<E: Env> {
-    file: FileOf<E>,
+pub struct ObjectFile {
+    file: File,
     path: PathBuf,
     bytes: u64,
     crc64: u64,
@@ -240,7 +237,7 @@ pub struct ObjectFile<E: Env> {
     summary: ObjectSummary,
 }
 
-impl<E: Env> ObjectFile<E> {
+impl ObjectFile {
     /// Returns the CRC-64/NVME of the whole object.
     pub fn crc64(&self) -> u64 {
         self.crc64
@@ -265,13 +262,13 @@ impl<E: Env> ObjectFile<E> {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn remove(self, env: &E) -> Result<()> {
+    pub fn remove(self, env: &Env) -> Result<()> {
         drop(self.file);
         remove_if_exists(env, &self.path)
     }
 }
 
-impl<E: Env> ObjectSource for ObjectFile<E> {
+impl ObjectSource for ObjectFile {
     fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -281,7 +278,7 @@ impl<E: Env> ObjectSource for ObjectFile<E> {
     }
 }
 
-fn remove_if_exists<E: Env>(env: &E, path: &Path) -> Result<()> {
+fn remove_if_exists(env: &Env, path: &Path) -> Result<()> {
     match env.disk().remove(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
@@ -332,7 +329,7 @@ impl ObjectReader {
         let start = fetch(&*storage, key, 0..OBJECT_HEADER_BYTES as u64)?;
         let header = ObjectHeader::decode(&start).map_err(|fault| corrupt(0, "header", fault))?;
         let cipher = find_key(keys, &header.key_scope(), &header.key_check, &path)?;
-        let mut end_at = bytes - knobs::OBJECT_TAIL_BYTES.get(&CurrentEnv).min(bytes - OBJECT_HEADER_BYTES as u64);
+        let mut end_at = bytes - knobs::OBJECT_TAIL_BYTES.get().min(bytes - OBJECT_HEADER_BYTES as u64);
         let mut end = fetch(&*storage, key, end_at..bytes)?;
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let trailer = Trailer::decode(&end[end.len() - TRAILER_BYTES..], &header.salt, bytes)
@@ -343,7 +340,7 @@ impl ObjectReader {
             return Err(corrupt(trailer_at, "trailer", format::Fault::Contradiction));
         }
 
-        if knobs::OBJECT_TAIL_BYTES.record(&CurrentEnv, index_at < end_at) {
+        if knobs::OBJECT_TAIL_BYTES.record(index_at < end_at) {
             let before = fetch(&*storage, key, index_at..end_at)?;
             end = [before, end].concat();
             end_at = index_at;
@@ -496,7 +493,7 @@ impl ObjectReader {
         stored_crc.update(&header);
         let mut number = 0;
         while number < self.blocks() {
-            let until = number + knobs::OBJECT_READ_BLOCKS.cap(&CurrentEnv, self.blocks() - number);
+            let until = number + knobs::OBJECT_READ_BLOCKS.cap(self.blocks() - number);
             let stored = self.fetch_blocks(number..until)?;
             stored_crc.update(&stored);
             let mut rest = stored.as_slice();
@@ -584,9 +581,7 @@ impl ReadAt for ObjectReader {
             let at = offset + done as u64;
             let first = at / BLOCK_BYTES as u64;
             let last = (offset + wanted as u64 - 1) / BLOCK_BYTES as u64;
-            for block in
-                self.read_blocks(first..first + knobs::OBJECT_READ_BLOCKS.cap(&CurrentEnv, last + 1 - first))?
-            {
+            for block in self.read_blocks(first..first + knobs::OBJECT_READ_BLOCKS.cap(last + 1 - first))? {
                 let skip = ((offset + done as u64) % BLOCK_BYTES as u64) as usize;
                 let count = (block.len() - skip).min(wanted - done);
                 buffer[done..done + count].copy_from_slice(&block[skip..skip + count]);

@@ -6,12 +6,12 @@ use super::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::checksum::Crc64;
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, Mutex, StdEnv};
 use crate::log::LogError;
 use crate::log::crypt::KeyRing;
 use crate::log::format::HEADER_BYTES;
 use crate::log::read::ReadAt;
 use crate::log::test_env::TestEnv;
+use aidb_env::Mutex;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +23,7 @@ const PATH: &str = "dir/1.upload";
 
 /// An in-memory object store.
 #[derive(Default)]
-struct MemoryStorage(Mutex<StdEnv, BTreeMap<String, Vec<u8>>>);
+struct MemoryStorage(Mutex<BTreeMap<String, Vec<u8>>>);
 
 impl std::fmt::Debug for MemoryStorage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -75,7 +75,7 @@ fn image(bytes: usize) -> Vec<u8> {
     (0..bytes).map(&mut next).collect()
 }
 
-fn write_object(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> ObjectFile<TestEnv> {
+fn write_object(env: &TestEnv, image: &[u8], level: Option<i32>, keys: Option<&KeyRing>) -> ObjectFile {
     let spec = ObjectSpec {
         log_id: [7; 16],
         segment_no: 1,

@@ -33,11 +33,11 @@ use crate::base::checksum::Crc64;
 use crate::base::logging;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env};
 use crate::log::handle::Log;
 use crate::log::names::{Listing, MANIFEST_DIR, segment_name, upload_name};
 use crate::log::{KeyRing, Lsn, SegmentInfo};
-use crate::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,9 +69,9 @@ pub struct ReconcileReport {
 }
 
 /// A directory that is ready for the log to be opened.
-pub struct Prepared<E: Env> {
+pub struct Prepared {
     /// The manifest.
-    pub manifest: Arc<Manifest<E>>,
+    pub manifest: Arc<Manifest>,
     existed: bool,
     dir: PathBuf,
     missing_local: u64,
@@ -83,7 +83,7 @@ pub struct Prepared<E: Env> {
 /// # Errors
 /// [`Corruption`](ErrorKind::Corruption) naming the missing segment file, or describing the manifest corruption and its
 /// remedy. I/O errors are propagated.
-pub fn prepare<E: Env>(env: &E, dir: &Path) -> Result<Prepared<E>> {
+pub fn prepare(env: &Env, dir: &Path) -> Result<Prepared> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     let listing = Listing::classify(disk.list(dir).map_err(|error| Error::io("list", dir, error))?);
@@ -102,7 +102,7 @@ pub fn prepare<E: Env>(env: &E, dir: &Path) -> Result<Prepared<E>> {
     Ok(prepared)
 }
 
-impl<E: Env> Prepared<E> {
+impl Prepared {
     fn lost(&self, number: u64, what: &str) -> Error {
         Error::corruption(&self.dir.join(segment_name(number)), 0, what)
     }
@@ -126,7 +126,7 @@ impl<E: Env> Prepared<E> {
     }
 
     /// Unlinks the local files before a gap in the chain, if these segments and the missing ones are archived.
-    fn drop_before_hole(&mut self, env: &E, numbers: &[u64]) -> Result<()> {
+    fn drop_before_hole(&mut self, env: &Env, numbers: &[u64]) -> Result<()> {
         let state = self.manifest.state();
         let Some(hole) = numbers.windows(2).rposition(|pair| pair[1] != pair[0] + 1) else { return Ok(()) };
         let (before, after) = numbers.split_at(hole + 1);
@@ -156,17 +156,17 @@ impl<E: Env> Prepared<E> {
     /// [`Corruption`](ErrorKind::Corruption) naming a segment that is in neither the directory nor the archive,
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there are archived segments but no `source`, or an archive
     /// error, after which the open can be retried.
-    pub fn reconcile(self, log: &Log<E>, source: Option<Source<'_>>) -> Result<(Arc<Manifest<E>>, ReconcileReport)> {
+    pub fn reconcile(self, log: &Log, source: Option<Source<'_>>) -> Result<(Arc<Manifest>, ReconcileReport)> {
         let segments = log.segments();
         let Some(oldest) = segments.first() else { unreachable!("an open log has a segment") };
         let log_id = log.open_segment(oldest.number)?.header().log_id;
         let mut report = ReconcileReport { missing_local: self.missing_local, ..ReconcileReport::default() };
         if self.existed {
             self.check_log(oldest, log_id)?;
-            self.check_ends(log.env(), &segments)?;
+            self.check_ends(&segments)?;
             self.recover_uploads(oldest, source)?;
             self.record_missing(oldest, &mut report)?;
-            self.check_contiguous(log.env(), oldest)?;
+            self.check_contiguous(oldest)?;
         } else {
             if let Some(source) = source {
                 KnownArchive::new(&self.dir).check_stored_id(log.env(), &**source.storage)?;
@@ -201,9 +201,9 @@ impl<E: Env> Prepared<E> {
 
     /// Fails if a local segment's end disagrees with its manifest entry. This can happen when a lost write resurrects
     /// an older header for the next segment.
-    fn check_ends(&self, env: &E, segments: &[SegmentInfo]) -> Result<()> {
+    fn check_ends(&self, segments: &[SegmentInfo]) -> Result<()> {
         let state = self.manifest.state();
-        planted!(env, "aof_entry_end_unchecked" => return Ok(()));
+        planted!("aof_entry_end_unchecked" => return Ok(()));
         for next in segments.iter().skip(1) {
             let Some(entry) = state.entries.get(&(next.number - 1)) else { continue };
             if (entry.end_lsn, entry.next_id) != (next.base_lsn, next.base_id) {
@@ -260,7 +260,7 @@ impl<E: Env> Prepared<E> {
     }
 
     /// Fails if there is a gap between the archived and local segments, or before the oldest segment.
-    fn check_contiguous(&self, env: &E, oldest: &SegmentInfo) -> Result<()> {
+    fn check_contiguous(&self, oldest: &SegmentInfo) -> Result<()> {
         let state = self.manifest.state();
         let last = state.kept().rfind(|entry| entry.number < oldest.number);
         let covered_until = last.map_or(1, |entry| entry.next_id).max(state.first_id);
@@ -274,7 +274,7 @@ impl<E: Env> Prepared<E> {
 
         // Segments without records leave no gap in the IDs, but a cursor needs them to reach the later ones.
         let has_gap = oldest.base_id > state.first_id && last.is_some_and(|entry| entry.number + 1 < oldest.number);
-        planted!(env, "aof_empty_gap_ignored" => return Ok(()));
+        planted!("aof_empty_gap_ignored" => return Ok(()));
         if has_gap {
             let error = self.lost(oldest.number - 1, "the segment is missing, and the manifest has no entry for it");
             return Err(with_repair_hint(&self.dir.join(MANIFEST_DIR), error));

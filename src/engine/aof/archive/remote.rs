@@ -22,21 +22,20 @@ use crate::aof::knobs;
 use crate::aof::manifest::{ManifestSource, SegmentEntry, SegmentStatus};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Env, Mutex};
 use crate::log::KeyRing;
 use crate::log::chain::{LocalChain, SegmentChain, SegmentMeta, SegmentQuery};
 use crate::log::handle::Log;
 use crate::log::read::ReadAt;
 use crate::log::verify::VerifyReport;
+use aidb_env::{Mutex, hooks};
 use bytes::Bytes;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
 /// The state of open segments.
-struct OpenSegments<E: Env> {
-    images: SortedMap<u64, Weak<Image<E>>>,
+struct OpenSegments {
+    images: SortedMap<u64, Weak<Image>>,
     /// Number of threads that are opening a segment or checking its object.
     opening: SortedMap<u64, usize>,
     /// Segments below this number cannot be opened.
@@ -44,29 +43,27 @@ struct OpenSegments<E: Env> {
 }
 
 /// The archived segments of one store.
-pub struct RemoteSegments<E: Env> {
-    env: E,
+pub struct RemoteSegments {
     storage: Arc<dyn ArchiveStorage>,
     keys: Option<KeyRing>,
     manifest: Arc<dyn ManifestSource>,
-    cache: Arc<BlockCache<E>>,
-    open: Arc<Mutex<E, OpenSegments<E>>>,
+    cache: Arc<BlockCache>,
+    open: Arc<Mutex<OpenSegments>>,
 }
 
-impl<E: Env> RemoteSegments<E> {
+impl RemoteSegments {
     /// Creates a reader for the segments that `manifest` lists as archived in `storage`, caching up to `cache_bytes` of
     /// decoded blocks.
     pub fn new(
-        env: E,
         storage: Arc<dyn ArchiveStorage>,
         keys: Option<KeyRing>,
         manifest: Arc<dyn ManifestSource>,
         cache_bytes: usize,
-    ) -> Arc<RemoteSegments<E>> {
+    ) -> Arc<RemoteSegments> {
         let open = OpenSegments { images: SortedMap::new(), opening: SortedMap::new(), closed_below: 0 };
         let cache = Arc::new(BlockCache::new(cache_bytes));
-        let open = Arc::new(Mutex::<E, _>::new(open));
-        Arc::new(RemoteSegments { env, storage, keys, manifest, cache, open })
+        let open = Arc::new(Mutex::new(open));
+        Arc::new(RemoteSegments { storage, keys, manifest, cache, open })
     }
 
     /// Returns the archive.
@@ -80,7 +77,7 @@ impl<E: Env> RemoteSegments<E> {
     }
 
     /// Returns a guard that keeps segment `number`'s object from being deleted.
-    fn hold(&self, number: u64) -> Result<ObjectGuard<'_, E>> {
+    fn hold(&self, number: u64) -> Result<ObjectGuard<'_>> {
         let mut open = self.open.lock();
         if number < open.closed_below {
             return Err(not_archived_error(number));
@@ -90,7 +87,7 @@ impl<E: Env> RemoteSegments<E> {
     }
 
     /// Opens the image of the archived segment `number`, or returns the existing one.
-    fn image(&self, number: u64) -> Result<Arc<Image<E>>> {
+    fn image(&self, number: u64) -> Result<Arc<Image>> {
         let _guard = self.hold(number)?;
         if let Some(image) = self.open.lock().images.get(&number).and_then(Weak::upgrade) {
             return Ok(image);
@@ -109,7 +106,7 @@ impl<E: Env> RemoteSegments<E> {
         Ok(image)
     }
 
-    fn open_entry(&self, entry: SegmentEntry) -> Result<Image<E>> {
+    fn open_entry(&self, entry: SegmentEntry) -> Result<Image> {
         let key = &entry.archived_key;
         let bytes = entry.archived_bytes;
         let opened = ObjectReader::open(self.storage.clone(), key, bytes, self.keys.as_ref());
@@ -119,8 +116,8 @@ impl<E: Env> RemoteSegments<E> {
             let what = "the object does not match the manifest: its checksum or length differs";
             return Err(Error::corruption(Path::new(key), 0, what));
         }
-        self.env.reached("aof.archived_read");
-        let readahead = Mutex::<E, _>::new(ReadAhead { next: 0, blocks: 1 });
+        hooks::reached("aof.archived_read");
+        let readahead = Mutex::new(ReadAhead { next: 0, blocks: 1 });
         Ok(Image { cache: self.cache.clone(), open: self.open.clone(), object, entry, readahead })
     }
 
@@ -178,12 +175,12 @@ impl<E: Env> RemoteSegments<E> {
 }
 
 /// Keeps an object from being deleted while it is being opened or verified.
-struct ObjectGuard<'r, E: Env> {
-    open: &'r Mutex<E, OpenSegments<E>>,
+struct ObjectGuard<'r> {
+    open: &'r Mutex<OpenSegments>,
     number: u64,
 }
 
-impl<E: Env> Drop for ObjectGuard<'_, E> {
+impl Drop for ObjectGuard<'_> {
     fn drop(&mut self) {
         // During a panic the lock may still be held, so do nothing here. The object then stays until the next open.
         if std::thread::panicking() {
@@ -205,7 +202,7 @@ fn not_archived_error(number: u64) -> Error {
     Error::not_found(format_args!("segment {number} is not in the archive"))
 }
 
-fn has_reader<E: Env>(open: &OpenSegments<E>, number: u64) -> bool {
+fn has_reader(open: &OpenSegments, number: u64) -> bool {
     open.opening.contains_key(&number) || open.images.get(&number).is_some_and(|image| image.strong_count() > 0)
 }
 
@@ -224,7 +221,7 @@ fn missing(entry: &SegmentEntry, error: Error) -> Error {
     Error::corruption(Path::new(&entry.archived_key), 0, what)
 }
 
-impl<E: Env> std::fmt::Debug for RemoteSegments<E> {
+impl std::fmt::Debug for RemoteSegments {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Remote").field("storage", &self.storage).field("cache", &self.cache).finish_non_exhaustive()
     }
@@ -240,24 +237,23 @@ struct ReadAhead {
 }
 
 /// The image of an archived segment, read through the cache.
-struct Image<E: Env> {
-    cache: Arc<BlockCache<E>>,
-    open: Arc<Mutex<E, OpenSegments<E>>>,
+struct Image {
+    cache: Arc<BlockCache>,
+    open: Arc<Mutex<OpenSegments>>,
     object: ObjectReader,
     entry: SegmentEntry,
-    readahead: Mutex<E, ReadAhead>,
+    readahead: Mutex<ReadAhead>,
 }
 
-impl<E: Env> Image<E> {
+impl Image {
     /// Returns the range to fetch, including readahead, after a cache miss on the first block in `wanted`.
     fn ahead(&self, wanted: &Range<u64>) -> Range<u64> {
         let cached = (self.cache.bytes_max() / BLOCK_BYTES / 2) as u64;
         let mut readahead = self.readahead.lock();
         let blocks = if readahead.next == wanted.start { 2 * readahead.blocks } else { 1 };
-        readahead.blocks = knobs::READAHEAD_BLOCKS_MAX.cap(&CurrentEnv, blocks);
+        readahead.blocks = knobs::READAHEAD_BLOCKS_MAX.cap(blocks);
         // Limit readahead to what the cache can hold, or blocks would be evicted before they are used.
-        let count =
-            knobs::READAHEAD_BLOCKS_MAX.cap(&CurrentEnv, readahead.blocks.min(cached).max(wanted.end - wanted.start));
+        let count = knobs::READAHEAD_BLOCKS_MAX.cap(readahead.blocks.min(cached).max(wanted.end - wanted.start));
         let end = (wanted.start + count).min(self.object.blocks());
         readahead.next = end;
         wanted.start..end
@@ -286,7 +282,7 @@ impl<E: Env> Image<E> {
     }
 }
 
-impl<E: Env> ReadAt for Image<E> {
+impl ReadAt for Image {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let size = BLOCK_BYTES as u64;
         let room = self.object.bytes().saturating_sub(offset);
@@ -335,26 +331,21 @@ impl ArchivedSegments for NoArchive {
 }
 
 /// Returns a chain of the archived segments, read through `remote`, followed by `log`'s local segments.
-pub fn chain<E: Env>(
-    log: Log<E>,
-    manifest: Arc<dyn ManifestSource>,
-    remote: Option<Arc<RemoteSegments<E>>>,
-) -> TieredChain<E> {
-    joined(log.env().clone(), Arc::new(LocalChain(log)), manifest, remote)
+pub fn chain(log: Log, manifest: Arc<dyn ManifestSource>, remote: Option<Arc<RemoteSegments>>) -> TieredChain {
+    joined(Arc::new(LocalChain(log)), manifest, remote)
 }
 
 /// Like [`chain`], but accepts any chain of local segments.
-pub fn joined<E: Env>(
-    env: E,
-    local: Arc<dyn SegmentChain<E>>,
+pub fn joined(
+    local: Arc<dyn SegmentChain>,
     manifest: Arc<dyn ManifestSource>,
-    remote: Option<Arc<RemoteSegments<E>>>,
-) -> TieredChain<E> {
+    remote: Option<Arc<RemoteSegments>>,
+) -> TieredChain {
     let archived: Arc<dyn ArchivedSegments> = match remote {
         Some(remote) => remote,
         None => Arc::new(NoArchive(manifest)),
     };
-    TieredChain::new(env, local, archived)
+    TieredChain::new(local, archived)
 }
 
 /// Converts a manifest entry to segment metadata.
@@ -369,7 +360,7 @@ pub fn span_of(entry: &SegmentEntry) -> SegmentMeta {
     }
 }
 
-impl<E: Env> ArchivedSegments for RemoteSegments<E> {
+impl ArchivedSegments for RemoteSegments {
     fn first_id(&self) -> u64 {
         self.manifest.with(|state| state.first_id)
     }

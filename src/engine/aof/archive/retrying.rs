@@ -7,8 +7,8 @@
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::Result;
 use crate::base::logging;
-use crate::env::Env;
 use crate::log::LogError;
+use aidb_env::Env;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,17 +25,17 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 pub(super) const CANNOT_CONNECT: &str = "cannot connect";
 
 /// A storage wrapper that retries calls during an outage.
-pub(super) struct Retrying<E: Env> {
-    env: E,
+pub(super) struct Retrying {
+    env: Env,
     storage: Arc<dyn ArchiveStorage>,
     is_cancelled: Box<dyn Fn() -> bool + Send + Sync>,
     has_connected: AtomicBool,
 }
 
-impl<E: Env> Retrying<E> {
+impl Retrying {
     /// Creates the wrapper. `is_cancelled` is checked before each retry.
     pub(super) fn new(
-        env: E,
+        env: Env,
         storage: Arc<dyn ArchiveStorage>,
         is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
@@ -67,7 +67,7 @@ impl<E: Env> Retrying<E> {
     }
 }
 
-impl<E: Env> ArchiveStorage for Retrying<E> {
+impl ArchiveStorage for Retrying {
     fn place(&self) -> Result<Option<ArchiveId>> {
         self.storage.place()
     }
@@ -93,7 +93,7 @@ impl<E: Env> ArchiveStorage for Retrying<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Retrying<E> {
+impl fmt::Debug for Retrying {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.storage.fmt(f)
     }
@@ -111,9 +111,9 @@ mod tests {
         for (retryable, is_cancelled, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
             let env = TestEnv::default();
             let calls = Cell::new(0);
-            let storage = Arc::new(FilesystemArchiveStorage::new(env.clone(), "archive").unwrap());
-            let result =
-                Retrying::new(env, storage, move || is_cancelled).retry(|| match calls.replace(calls.get() + 1) {
+            let storage = Arc::new(FilesystemArchiveStorage::new(env.env(), "archive").unwrap());
+            let result = Retrying::new(env.env(), storage, move || is_cancelled).retry(|| {
+                match calls.replace(calls.get() + 1) {
                     0 => Err(LogError::RemoteStorage {
                         operation: "put",
                         key: "k".into(),
@@ -122,7 +122,8 @@ mod tests {
                     }
                     .into()),
                     _ => Ok(()),
-                });
+                }
+            });
             assert_eq!((calls.get(), result.is_ok()), (expected, expected == 2));
         }
     }

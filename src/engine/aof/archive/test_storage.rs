@@ -2,8 +2,8 @@
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::{Error, Result};
-use crate::env::{Mutex, StdEnv};
 use crate::log::LogError;
+use aidb_env::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -68,7 +68,7 @@ impl State {
 
 /// An in-memory archive whose objects survive simulated crashes.
 #[derive(Default)]
-pub(crate) struct TestStorage(Mutex<StdEnv, State>);
+pub(crate) struct TestStorage(Mutex<State>);
 
 impl std::fmt::Debug for TestStorage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -34,12 +34,11 @@ use crate::base::hash::hash64;
 use crate::base::logging;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Env, Mono};
 use crate::log::handle::Log;
 use crate::log::names::upload_name;
 use crate::log::{KeyRing, LogError, Lsn, SegmentInfo};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, hooks};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,9 +104,9 @@ enum Stage {
 }
 
 /// The upload in progress.
-struct Upload<E: Env> {
+struct Upload {
     entry: SegmentEntry,
-    object: ObjectFile<E>,
+    object: ObjectFile,
     stage: Stage,
 }
 
@@ -122,13 +121,13 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Returns the remaining delay, if any.
-    pub(super) fn waits<E: Env>(&self, env: &E) -> Option<Progress> {
+    pub(super) fn waits(&self, env: &Env) -> Option<Progress> {
         let left = self.until.since(env.now());
         (!left.is_zero()).then_some(Progress::Waits(left))
     }
 
     /// Records a failure. Returns temporary errors only once every `attempts_max` failures, and permanent ones once.
-    pub(super) fn failed<E: Env>(&mut self, env: &E, error: Error, attempts_max: u32) -> Result<Progress> {
+    pub(super) fn failed(&mut self, env: &Env, error: Error, attempts_max: u32) -> Result<Progress> {
         let shift = self.failures.min(20);
         self.failures = self.failures.saturating_add(1);
         let longest = BACKOFF_MIN.saturating_mul(1 << shift).min(BACKOFF_MAX).as_nanos() as u64;
@@ -160,18 +159,18 @@ impl Backoff {
 }
 
 /// Moves the segments of one store through archiving and deletion.
-pub struct Archiver<E: Env> {
-    pub(super) env: E,
+pub struct Archiver {
+    pub(super) env: Env,
     pub(super) dir: PathBuf,
-    pub(super) log: Log<E>,
-    pub(super) manifest: Arc<Manifest<E>>,
-    pub(super) remote: Arc<RemoteSegments<E>>,
+    pub(super) log: Log,
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) remote: Arc<RemoteSegments>,
     pub(super) options: ArchiverOptions,
     pub(super) stats: ArchiveStats,
     /// Keys of attempts whose objects were deleted in an earlier run, and must be deleted again in case of a late put.
     pub(super) delete_again: SortedSet<String>,
     known_archive: KnownArchive,
-    upload: Option<Upload<E>>,
+    upload: Option<Upload>,
     uploads: Backoff,
     pub(super) removals: Backoff,
 }
@@ -199,20 +198,20 @@ pub fn unarchived(state: &ManifestState, segments: &[SegmentInfo]) -> u64 {
     sealed.iter().filter(|segment| !archived(segment)).count() as u64
 }
 
-impl<E: Env> Archiver<E> {
+impl Archiver {
     /// Creates an archiver for `log`, whose manifest must already be reconciled. Uploads left over from a previous run
     /// are abandoned.
     ///
     /// # Errors
     /// Any manifest error.
     pub fn new(
-        env: E,
+        env: Env,
         dir: PathBuf,
-        log: Log<E>,
-        manifest: Arc<Manifest<E>>,
-        remote: Arc<RemoteSegments<E>>,
+        log: Log,
+        manifest: Arc<Manifest>,
+        remote: Arc<RemoteSegments>,
         options: ArchiverOptions,
-    ) -> Result<Archiver<E>> {
+    ) -> Result<Archiver> {
         manifest.commit_with(|state| {
             let live = state.attempts.iter().filter(|(_, attempt)| attempt.status == AttemptStatus::Live);
             live.map(|(key, attempt)| with_attempt_status(key, attempt, AttemptStatus::Abandoned)).collect()
@@ -280,7 +279,7 @@ impl<E: Env> Archiver<E> {
         }
     }
 
-    fn remove_object(&self, object: ObjectFile<E>) {
+    fn remove_object(&self, object: ObjectFile) {
         // If the file stays, the next open of the directory removes it.
         if let Err(error) = object.remove(&self.env) {
             logging::warn!(%error, "failed to remove a temporary object; the next open will remove it");
@@ -406,13 +405,13 @@ impl<E: Env> Archiver<E> {
     /// Generates a fresh object key.
     fn new_key(&self, number: u64) -> String {
         let prefix = log_prefix(&self.options.prefix, &self.manifest.with(|state| state.log_id));
-        planted!(self.env, "aof_archive_key_reused" => return format!("{prefix}{number:020}-{:016x}.seg", 0));
+        planted!("aof_archive_key_reused" => return format!("{prefix}{number:020}-{:016x}.seg", 0));
         let attempt = self.env.rand_u64();
         format!("{prefix}{number:020}-{attempt:016x}.seg")
     }
 
     /// Advances the upload by one step.
-    fn advance(&mut self, mut upload: Upload<E>) -> Result<Progress> {
+    fn advance(&mut self, mut upload: Upload) -> Result<Progress> {
         match upload.stage {
             Stage::Built => {
                 if let Err(error) = self.check_identity() {
@@ -437,7 +436,7 @@ impl<E: Env> Archiver<E> {
             Stage::IntentCommitted(key) => {
                 let put = self.remote.storage().put_new(&key, &upload.object);
                 upload.stage = Stage::Put { key: key.clone(), checked: 0, crc: Crc64::new() };
-                planted!(self.env, "aof_archive_timeout_is_success" => if put.is_err() {
+                planted!("aof_archive_timeout_is_success" => if put.is_err() {
                     self.upload = Some(Upload { stage: Stage::Verified(key), ..upload });
                     return Ok(Progress::Worked);
                 });
@@ -445,10 +444,10 @@ impl<E: Env> Archiver<E> {
                     return self.abandon(upload, &key, error);
                 }
 
-                planted!(self.env, "aof_archive_local_deleted_before_commit" => {
+                planted!("aof_archive_local_deleted_before_commit" => {
                     self.log.truncate_before(upload.entry.end_lsn)?;
                 });
-                planted!(self.env, "aof_archive_without_verify" => upload.stage = Stage::Verified(key));
+                planted!("aof_archive_without_verify" => upload.stage = Stage::Verified(key));
                 self.upload = Some(upload);
             }
             Stage::Put { key, checked, crc } => {
@@ -475,8 +474,8 @@ impl<E: Env> Archiver<E> {
     }
 
     /// Records that the segment is archived.
-    fn archived(&mut self, upload: Upload<E>, key: String) -> Result<Progress> {
-        planted!(self.env, "aof_archive_collect_unlisted" => self.collect_unlisted()?);
+    fn archived(&mut self, upload: Upload, key: String) -> Result<Progress> {
+        planted!("aof_archive_collect_unlisted" => self.collect_unlisted()?);
         let mut edits = vec![with_status(&upload.entry, SegmentStatus::Archived)];
         let is_live = |attempt: &Attempt| attempt.status == AttemptStatus::Live;
         if self.manifest.with(|state| state.attempts.get(&key).is_some_and(is_live)) {
@@ -487,7 +486,7 @@ impl<E: Env> Archiver<E> {
             return Err(error);
         }
 
-        self.env.reached("aof.archived");
+        hooks::reached("aof.archived");
         self.stats.archived += 1;
         self.stats.archived_bytes += upload.entry.archived_bytes;
         self.uploads.succeeded();
@@ -499,10 +498,10 @@ impl<E: Env> Archiver<E> {
     }
 
     /// Abandons the upload to `key` and returns `error`. The next attempt will use a new key.
-    fn abandon(&mut self, mut upload: Upload<E>, key: &str, error: Error) -> Result<Progress> {
+    fn abandon(&mut self, mut upload: Upload, key: &str, error: Error) -> Result<Progress> {
         upload.stage = Stage::Built;
         self.upload = Some(upload);
-        self.env.reached("aof.attempt_abandoned");
+        hooks::reached("aof.attempt_abandoned");
         self.stats.abandoned += 1;
         self.manifest.commit_with(|state| {
             let live = state.attempts.get(key).filter(|attempt| attempt.status == AttemptStatus::Live);
@@ -546,9 +545,9 @@ pub(super) fn verify(
         }
     }
 
-    let stop = checked + knobs::VERIFY_STEP_BYTES.cap(&CurrentEnv, bytes.saturating_sub(checked));
+    let stop = checked + knobs::VERIFY_STEP_BYTES.cap(bytes.saturating_sub(checked));
     while checked < stop {
-        let range = checked..checked + knobs::VERIFY_READ_BYTES.cap(&CurrentEnv, stop - checked);
+        let range = checked..checked + knobs::VERIFY_READ_BYTES.cap(stop - checked);
         let part = storage.read(key, range.clone())?;
         if part.len() as u64 != range.end - range.start {
             return Err(other(format!("received {} bytes for the range {range:?}", part.len())));

@@ -15,7 +15,6 @@ use crate::aof::manifest::SegmentEntry;
 use crate::base::checksum::{Crc64, locate_crc64};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
 use crate::log::KeyRing;
 use crate::log::crypt::{SegmentKey, find_key};
 use crate::log::format::TAG_BYTES;
@@ -179,7 +178,7 @@ impl ObjectCheck<'_> {
 
         // The one corrupt block with several possible single-byte causes.
         let mut ambiguous = None;
-        let group_blocks = knobs::OBJECT_READ_BLOCKS.get(&CurrentEnv) as usize;
+        let group_blocks = knobs::OBJECT_READ_BLOCKS.get() as usize;
         for (group, blocks) in object.index().chunks(group_blocks).enumerate() {
             let (Some(first), Some(last_block)) = (blocks.first(), blocks.last()) else { break };
             let stored = self.fetch(first.offset..last_block.offset + u64::from(last_block.stored_bytes))?;

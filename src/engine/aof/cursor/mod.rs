@@ -31,7 +31,6 @@ pub use stream::CursorStream;
 use super::reader_pool::CursorPermit;
 use crate::base::coding::Decoder;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::log::chain::{SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::error::LogError;
 use crate::log::format::{FrameKind, position_in};
@@ -122,15 +121,15 @@ struct Batch {
 }
 
 /// The frames of a segment.
-type Frames<E> = FrameReader<E, Arc<SegmentReader<E>>>;
+type Frames = FrameReader<Arc<SegmentReader>>;
 
 /// The state of a cursor.
 #[expect(clippy::large_enum_variant, reason = "a cursor is nearly always in a segment")]
-enum CursorState<E: Env> {
+enum CursorState {
     /// The start position has not been resolved yet.
     Seek(CursorStart),
     /// Reading frames from a segment.
-    In(Frames<E>),
+    In(Frames),
     /// An error occurred, so the cursor yields nothing until the next seek.
     Failed,
 }
@@ -151,9 +150,9 @@ enum Next {
 ///
 /// # Durability
 /// By default all returned records survive a power loss.
-pub struct Cursor<E: Env> {
-    chain: Arc<dyn SegmentChain<E>>,
-    state: CursorState<E>,
+pub struct Cursor {
+    chain: Arc<dyn SegmentChain>,
+    state: CursorState,
     wanted: SeekTarget,
     batch: Batch,
     /// The next record's ID, once the cursor has found a record.
@@ -164,9 +163,9 @@ pub struct Cursor<E: Env> {
     _permit: Option<CursorPermit>,
 }
 
-impl<E: Env> Cursor<E> {
+impl Cursor {
     /// Returns a cursor over `chain`. It seeks to `from` when the first record is requested.
-    pub fn new(chain: Arc<dyn SegmentChain<E>>, from: CursorStart) -> Cursor<E> {
+    pub fn new(chain: Arc<dyn SegmentChain>, from: CursorStart) -> Cursor {
         Cursor {
             chain,
             state: CursorState::Seek(from),
@@ -180,12 +179,12 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    pub(super) fn with_permit(self, permit: CursorPermit) -> Cursor<E> {
+    pub(super) fn with_permit(self, permit: CursorPermit) -> Cursor {
         Cursor { _permit: Some(permit), ..self }
     }
 
     /// Adds the stop condition `until`.
-    pub fn until(mut self, until: Until) -> Cursor<E> {
+    pub fn until(mut self, until: Until) -> Cursor {
         match until {
             Until::Id(id) => self.stop.id = self.stop.id.min(id),
             Until::Time(ts) => self.stop.ts = self.stop.ts.min(ts),
@@ -199,13 +198,13 @@ impl<E: Env> Cursor<E> {
     /// Sets whether to block at the visible end until more records are visible. Default false.
     ///
     /// A following cursor ends when the log is closed, and fails when the log is poisoned.
-    pub fn follow(mut self, follow: bool) -> Cursor<E> {
+    pub fn follow(mut self, follow: bool) -> Cursor {
         self.follow = follow;
         self
     }
 
     /// Sets which records are visible. Default [`Visibility::Durable`].
-    pub fn visibility(mut self, visibility: Visibility) -> Cursor<E> {
+    pub fn visibility(mut self, visibility: Visibility) -> Cursor {
         self.visibility = visibility;
         self
     }
@@ -273,7 +272,7 @@ impl<E: Env> Cursor<E> {
     }
 
     /// Returns the cursor as a stream of records. A following stream waits without blocking the thread.
-    pub fn into_stream(self) -> CursorStream<E> {
+    pub fn into_stream(self) -> CursorStream {
         CursorStream::new(self)
     }
 
@@ -434,7 +433,7 @@ impl<E: Env> Cursor<E> {
     }
 }
 
-impl<E: Env> Iterator for Cursor<E> {
+impl Iterator for Cursor {
     type Item = Result<Record>;
 
     fn next(&mut self) -> Option<Result<Record>> {
@@ -442,7 +441,7 @@ impl<E: Env> Iterator for Cursor<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for Cursor<E> {
+impl std::fmt::Debug for Cursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at: &dyn std::fmt::Debug = match &self.state {
             CursorState::Seek(from) => from,
@@ -457,7 +456,7 @@ impl<E: Env> std::fmt::Debug for Cursor<E> {
 ///
 /// # Errors
 /// [`LogError::Truncated`], [`LogError::NotYet`], or as [`Cursor::next_ref`].
-pub(super) fn read_one<E: Env>(chain: &Arc<dyn SegmentChain<E>>, id: u64) -> Result<Record> {
+pub(super) fn read_one(chain: &Arc<dyn SegmentChain>, id: u64) -> Result<Record> {
     let mut cursor = Cursor::new(chain.clone(), CursorStart::Id(id));
     match cursor.next_ref() {
         Some(record) => record.map(|record| record.to_record()),

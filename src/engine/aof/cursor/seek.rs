@@ -37,7 +37,7 @@ enum SeekOutcome {
     Moved,
 }
 
-impl<E: Env> Cursor<E> {
+impl Cursor {
     /// Seeks to `from`. Returns `None` once the cursor is positioned, or `Next::Nothing` if nothing is visible yet.
     pub(super) fn find(&mut self, from: CursorStart) -> Result<Option<Next>> {
         for _ in 0..SEEK_ATTEMPTS_MAX {
@@ -124,7 +124,7 @@ impl<E: Env> Cursor<E> {
         Ok(())
     }
 
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         self.chain.open(segment).map_err(|error| self.map_truncated(error))
     }
 
@@ -184,7 +184,7 @@ impl<E: Env> Cursor<E> {
     }
 
     /// Returns the ID after the last record in `frames`, if there is one.
-    fn next_id_after(&self, frames: &mut Frames<E>) -> Result<Option<u64>> {
+    fn next_id_after(&self, frames: &mut Frames) -> Result<Option<u64>> {
         let mut next = None;
         while let Some(step) = frames.advance()? {
             let header = step.map_err(|fault| self.bad_frame(frames, fault))?;
@@ -256,7 +256,7 @@ impl<E: Env> Cursor<E> {
     /// Returns the error for `fault` at the position of `frames`: either corruption, or the failure that poisoned the
     /// log before the frame was synced.
     #[cold]
-    pub(super) fn bad_frame(&self, frames: &Frames<E>, fault: Fault) -> Error {
+    pub(super) fn bad_frame(&self, frames: &Frames, fault: Fault) -> Error {
         let lsn = frames.lsn();
         let checked = self.chain.check_synced(Lsn(lsn));
         checked.err().unwrap_or_else(|| frames.damage(lsn, format_args!("frame {fault}")))

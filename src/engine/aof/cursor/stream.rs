@@ -13,15 +13,15 @@ use std::task::{Context, Poll};
 ///
 /// A log written by another process cannot wake the task, so the stream then ends where a non-following cursor would.
 #[derive(Debug)]
-pub struct CursorStream<E: Env> {
-    cursor: Cursor<E>,
+pub struct CursorStream {
+    cursor: Cursor,
     key: WakerKey,
 }
 
-impl<E: Env> Unpin for CursorStream<E> {}
+impl Unpin for CursorStream {}
 
-impl<E: Env> CursorStream<E> {
-    pub(super) fn new(cursor: Cursor<E>) -> CursorStream<E> {
+impl CursorStream {
+    pub(super) fn new(cursor: Cursor) -> CursorStream {
         CursorStream { cursor, key: WakerKey::default() }
     }
 
@@ -42,7 +42,7 @@ impl<E: Env> CursorStream<E> {
     }
 }
 
-impl<E: Env> Stream for CursorStream<E> {
+impl Stream for CursorStream {
     type Item = Result<Record>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Record>>> {
@@ -63,7 +63,7 @@ impl<E: Env> Stream for CursorStream<E> {
     }
 }
 
-impl<E: Env> Drop for CursorStream<E> {
+impl Drop for CursorStream {
     fn drop(&mut self) {
         if let Some(watch) = self.cursor.chain.watch() {
             watch.leave(&mut self.key);

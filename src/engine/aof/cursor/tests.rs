@@ -12,6 +12,7 @@ use crate::log::handle::Log;
 use crate::log::names::segment_name;
 use crate::log::test_env::TestEnv;
 use crate::log::types::{Append, LogOptions};
+use aidb_env::testing::plant;
 use proptest::prelude::*;
 use std::path::Path;
 
@@ -21,14 +22,14 @@ fn options() -> LogOptions {
     LogOptions { segment_bytes: 8192, joined_bytes: 600, ids_contiguous: true, ..LogOptions::default() }
 }
 
-fn open(env: &TestEnv) -> Log<TestEnv> {
-    Log::open(env.clone(), Path::new(DIR), options(), &mut |_| Ok(())).unwrap().0
+fn open(env: &TestEnv) -> Log {
+    Log::open(env.env(), Path::new(DIR), options(), &mut |_| Ok(())).unwrap().0
 }
 
 /// A log and its expected content.
 struct Model {
     env: TestEnv,
-    log: Log<TestEnv>,
+    log: Log,
     records: Vec<Record>,
 }
 
@@ -60,11 +61,11 @@ impl Model {
         self.log.sync_to(self.log.end()).unwrap();
     }
 
-    fn chain(&self) -> Arc<dyn SegmentChain<TestEnv>> {
+    fn chain(&self) -> Arc<dyn SegmentChain> {
         Arc::new(LocalChain(self.log.clone()))
     }
 
-    fn cursor(&self, from: CursorStart) -> Cursor<TestEnv> {
+    fn cursor(&self, from: CursorStart) -> Cursor {
         Cursor::new(self.chain(), from)
     }
 
@@ -271,7 +272,7 @@ fn a_cursor_reports_that_its_segment_and_the_next_were_dropped() {
 
 /// A chain that truncates the log up to the active segment just before its `at`th call.
 struct TruncatedAt {
-    inner: LocalChain<TestEnv>,
+    inner: LocalChain,
     calls: std::sync::atomic::AtomicU64,
     at: u64,
     /// Whether the active segment is sealed first.
@@ -279,15 +280,15 @@ struct TruncatedAt {
 }
 
 impl TruncatedAt {
-    fn at(log: &Log<TestEnv>, at: u64) -> TruncatedAt {
+    fn at(log: &Log, at: u64) -> TruncatedAt {
         TruncatedAt { inner: LocalChain(log.clone()), calls: Default::default(), at, seals: false }
     }
 
-    fn new(log: &Log<TestEnv>, at: u64) -> Arc<TruncatedAt> {
+    fn new(log: &Log, at: u64) -> Arc<TruncatedAt> {
         Arc::new(TruncatedAt::at(log, at))
     }
 
-    fn intercept(&self) -> &LocalChain<TestEnv> {
+    fn intercept(&self) -> &LocalChain {
         if self.calls.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == self.at {
             if self.seals {
                 self.inner.0.seal().unwrap();
@@ -302,7 +303,7 @@ impl TruncatedAt {
     }
 }
 
-impl SegmentChain<TestEnv> for TruncatedAt {
+impl SegmentChain for TruncatedAt {
     fn first(&self) -> Result<crate::log::chain::LogStart> {
         self.intercept().first()
     }
@@ -312,7 +313,7 @@ impl SegmentChain<TestEnv> for TruncatedAt {
     fn locate(&self, at: SegmentQuery) -> Result<Option<SegmentMeta>> {
         self.intercept().locate(at)
     }
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<TestEnv>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         self.intercept().open(segment)
     }
     fn hint(&self, at: SegmentQuery) -> Option<Lsn> {
@@ -620,9 +621,7 @@ fn r8_only_durable_records_are_visible_by_default() {
         model.append(0, &[b"written".to_vec()]);
         model.log.write_out().unwrap();
         model.append(0, &[b"staged".to_vec()]);
-        if let Some(bug) = bug {
-            model.env.plant(bug);
-        }
+        plant(bug.unwrap_or_default());
         assert_eq!(model.cursor(CursorStart::First).count() == 1, bug.is_none());
         assert_eq!(model.cursor(CursorStart::First).visibility(Visibility::Written).count(), 2);
     }
@@ -647,7 +646,7 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
     let waker = Waker::from(woken.clone());
     let mut context = Context::from_waker(&waker);
     let mut stream = model.cursor(CursorStart::First).follow(true).into_stream();
-    let mut poll = |stream: &mut CursorStream<TestEnv>| match Pin::new(stream).poll_next(&mut context) {
+    let mut poll = |stream: &mut CursorStream| match Pin::new(stream).poll_next(&mut context) {
         Poll::Pending => None,
         Poll::Ready(record) => Some(record.map(|record| record.unwrap().bytes)),
     };
@@ -676,7 +675,7 @@ fn a_stream_wakes_its_task_and_ends_with_the_log() {
 fn point_reads_use_the_segment_index() {
     let env = TestEnv::default();
     let options = LogOptions { segment_bytes: 1 << 20, index: true, ..options() };
-    let log = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap().0;
+    let log = Log::open(env.env(), Path::new(DIR), options, &mut |_| Ok(())).unwrap().0;
     let mut model = Model { env, log, records: Vec::new() };
     for round in 0..20_000u32 {
         model.append(round, &[vec![7; 100]]);

@@ -38,8 +38,6 @@ pub use view::ManifestView;
 use crate::aof::knobs;
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, Env, Mutex};
 use crate::log::format::FrameKind;
 use crate::log::format::HEADER_BYTES;
 use crate::log::handle::Log;
@@ -47,7 +45,8 @@ use crate::log::names::{MANIFEST_DIR, segment_name};
 use crate::log::types::{Append, LogOptions, Lsn};
 use crate::log::verify;
 use crate::log::verify::VerifyReport;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,13 +55,13 @@ use std::sync::Arc;
 const GROWTH_MAX: u64 = 4;
 
 /// The manifest of one store.
-pub struct Manifest<E: Env> {
-    env: E,
+pub struct Manifest {
+    env: Env,
     dir: PathBuf,
-    log: Log<E>,
+    log: Log,
     /// Held for a whole commit.
-    writer: Mutex<E, Writer>,
-    state: Mutex<E, Arc<ManifestState>>,
+    writer: Mutex<Writer>,
+    state: Mutex<Arc<ManifestState>>,
 }
 
 /// Tracks log growth to decide when to write a snapshot.
@@ -171,24 +170,24 @@ impl dyn ManifestSource {
     }
 }
 
-impl<E: Env> ManifestSource for Manifest<E> {
+impl ManifestSource for Manifest {
     fn show(&self, visit: &mut dyn FnMut(&ManifestState)) {
         self.with(visit);
     }
 }
 
 fn options() -> LogOptions {
-    let segment_bytes = knobs::MANIFEST_SEGMENT_BLOCKS.get(&CurrentEnv) * HEADER_BYTES as u64;
+    let segment_bytes = knobs::MANIFEST_SEGMENT_BLOCKS.get() * HEADER_BYTES as u64;
     LogOptions { segment_bytes, ..LogOptions::default() }
 }
 
-impl<E: Env> Manifest<E> {
+impl Manifest {
     /// Opens the manifest for the store in `dir`. The flag is false if there is none yet, in which case the caller must
     /// [`create`](Self::create) it.
     ///
     /// # Errors
     /// [`Corruption`](ErrorKind::Corruption) with the file and the remedy, or an I/O error.
-    pub fn open(env: E, dir: &Path) -> Result<(Manifest<E>, bool)> {
+    pub fn open(env: Env, dir: &Path) -> Result<(Manifest, bool)> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
         let mut builder = StateBuilder::new(&dir);
         let mut take = |frame: crate::log::types::Frame<'_>| builder.take(frame.lsn, frame.kind, frame.payload);
@@ -197,8 +196,7 @@ impl<E: Env> Manifest<E> {
         builder.finish().map_err(|error| with_repair_hint(&dir, error))?;
         let StateBuilder { state, writer, .. } = builder;
         let exists = writer.exists;
-        let manifest =
-            Manifest { env, log, writer: Mutex::<E, _>::new(writer), state: Mutex::<E, _>::new(Arc::new(state)), dir };
+        let manifest = Manifest { env, log, writer: Mutex::new(writer), state: Mutex::new(Arc::new(state)), dir };
         if exists && (writer.bytes_since_snapshot > 0 || report.segments > 1) {
             match manifest.write_snapshot(&mut manifest.writer.lock()) {
                 // The snapshot is optional, so skip it if the disk is full.
@@ -278,9 +276,9 @@ impl<E: Env> Manifest<E> {
         writer.bytes_since_snapshot += payload.len() as u64;
         self.apply(&edits);
         let fills_segment = writer.bytes_since_snapshot + HEADER_BYTES as u64 > options().segment_bytes;
-        knobs::MANIFEST_SEGMENT_BLOCKS.record(&CurrentEnv, fills_segment);
-        let state_bytes = writer.snapshot_bytes.max(knobs::MANIFEST_STATE_BYTES_MIN.get(&CurrentEnv));
-        if knobs::MANIFEST_STATE_BYTES_MIN.record(&CurrentEnv, writer.bytes_since_snapshot > GROWTH_MAX * state_bytes) {
+        knobs::MANIFEST_SEGMENT_BLOCKS.record(fills_segment);
+        let state_bytes = writer.snapshot_bytes.max(knobs::MANIFEST_STATE_BYTES_MIN.get());
+        if knobs::MANIFEST_STATE_BYTES_MIN.record(writer.bytes_since_snapshot > GROWTH_MAX * state_bytes) {
             // The commit has already succeeded, so only log a failure. The next commit will hit the same error.
             if let Err(error) = self.write_snapshot(&mut writer) {
                 logging::warn!(dir = %self.dir.display(), %error, "failed to compact the manifest");
@@ -311,7 +309,7 @@ impl<E: Env> Manifest<E> {
     fn append(&self, kind: FrameKind, payload: &[u8]) -> Result<Lsn> {
         let append = Append { kind, count: 1, first_id: Some(0), tag: 0, parts: &[payload] };
         let appended = self.log.append_alone(&append)?;
-        planted!(self.env, "aof_manifest_not_synced" => return Ok(appended.lsn));
+        planted!("aof_manifest_not_synced" => return Ok(appended.lsn));
         self.log.sync_to(appended.end)?;
         Ok(appended.lsn)
     }
@@ -361,7 +359,7 @@ impl<E: Env> Manifest<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Manifest<E> {
+impl fmt::Debug for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Manifest").field("dir", &self.dir).finish_non_exhaustive()
     }

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::log::test_env::TestEnv;
+use aidb_env::testing::plant;
 
 const DIR: &str = "aof";
 
@@ -29,11 +30,11 @@ fn attempt(segment: u64, status: AttemptStatus) -> Edit {
     Edit::Attempt { key: format!("key-{segment}"), attempt: Attempt { segment, since: 9, status } }
 }
 
-fn open(env: &TestEnv) -> Result<(Manifest<TestEnv>, bool)> {
-    Manifest::open(env.clone(), Path::new(DIR))
+fn open(env: &TestEnv) -> Result<(Manifest, bool)> {
+    Manifest::open(env.env(), Path::new(DIR))
 }
 
-fn create(env: &TestEnv) -> Manifest<TestEnv> {
+fn create(env: &TestEnv) -> Manifest {
     let (manifest, existed) = open(env).unwrap();
     assert!(!existed);
     manifest.create(ManifestState { log_id: [7; 16], ..ManifestState::default() }).unwrap();
@@ -246,7 +247,7 @@ fn a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt() {
 
     let env = TestEnv::default();
     let dir = Path::new(DIR).join(MANIFEST_DIR);
-    let (log, _) = Log::open(env.clone(), &dir, options(), &mut |_| Ok(())).unwrap();
+    let (log, _) = Log::open(env.env(), &dir, options(), &mut |_| Ok(())).unwrap();
     let payload = format::encode(&commits()[0]);
     let append = Append { kind: FrameKind::Meta, count: 1, first_id: Some(0), tag: 0, parts: &[&payload] };
     log.sync_to(log.append(&append).unwrap().end).unwrap();
@@ -277,9 +278,9 @@ fn an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening() {
 fn a_commit_that_is_not_synced_is_detected() {
     let env = TestEnv::default();
     let manifest = create(&env);
-    env.plant("aof_manifest_not_synced");
+    plant("aof_manifest_not_synced");
     manifest.commit(&commits()[0]).unwrap();
-    env.unplant();
+    plant("");
     env.lose_power();
     assert_ne!(*open(&env).unwrap().0.state(), states()[1]);
 }

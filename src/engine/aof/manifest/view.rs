@@ -15,7 +15,6 @@
 
 use super::{ManifestSource, ManifestState, StateBuilder, with_repair_hint};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, Mutex};
 use crate::log::chain::{SegmentChain, SegmentQuery, Visibility};
 use crate::log::format::FrameKind;
 use crate::log::names::MANIFEST_DIR;
@@ -23,6 +22,7 @@ use crate::log::read::{ReadAt, SegmentReader};
 use crate::log::scan::scan_past_bad_frame;
 use crate::log::types::Lsn;
 use crate::log::view::ReadOnlyChain;
+use aidb_env::{Env, Mutex, threads};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,17 +30,17 @@ use std::sync::Arc;
 const ATTEMPTS: u32 = 10;
 
 /// A read-only view of a store's manifest.
-pub struct ManifestView<E: Env> {
-    env: E,
+pub struct ManifestView {
+    env: Env,
     dir: PathBuf,
-    replay: Mutex<E, ReplayState<E>>,
-    state: Mutex<E, Arc<ManifestState>>,
+    replay: Mutex<ReplayState>,
+    state: Mutex<Arc<ManifestState>>,
 }
 
 /// Replay progress, kept between refreshes.
-struct ReplayState<E: Env> {
+struct ReplayState {
     /// `None` while there is no directory.
-    chain: Option<ReadOnlyChain<E>>,
+    chain: Option<ReadOnlyChain>,
     builder: StateBuilder,
     /// Where the next read continues.
     position: Option<ReadPosition>,
@@ -59,21 +59,21 @@ fn changed_error(dir: &Path) -> Error {
     Error::not_found(format_args!("{} changed while it was being read", dir.display()))
 }
 
-impl<E: Env> ReplayState<E> {
-    fn new(dir: &Path) -> ReplayState<E> {
+impl ReplayState {
+    fn new(dir: &Path) -> ReplayState {
         ReplayState { chain: None, builder: StateBuilder::new(dir), position: None }
     }
 }
 
-impl<E: Env> ManifestView<E> {
+impl ManifestView {
     /// Opens a view of the manifest for the store in `dir`. The state is empty until a manifest exists.
     ///
     /// # Errors
     /// Same as [`refresh`](Self::refresh).
-    pub fn open(env: E, dir: &Path) -> Result<ManifestView<E>> {
+    pub fn open(env: Env, dir: &Path) -> Result<ManifestView> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
-        let replay = Mutex::<E, _>::new(ReplayState::new(&dir));
-        let state = Mutex::<E, _>::new(Arc::default());
+        let replay = Mutex::new(ReplayState::new(&dir));
+        let state = Mutex::new(Arc::default());
         let view = ManifestView { env, dir, replay, state };
         view.refresh()?;
         Ok(view)
@@ -112,11 +112,11 @@ impl<E: Env> ManifestView<E> {
             if attempt == ATTEMPTS || !(*error.kind() == ErrorKind::NotFound || error.is_corruption()) {
                 return Err(with_repair_hint(&self.dir, error));
             }
-            self.env.relax();
+            threads::relax();
         }
     }
 
-    fn try_refresh(&self, replay: &mut ReplayState<E>) -> Result<()> {
+    fn try_refresh(&self, replay: &mut ReplayState) -> Result<()> {
         let ReplayState { chain, builder, position } = replay;
         let chain = match chain {
             Some(chain) => chain,
@@ -130,7 +130,7 @@ impl<E: Env> ManifestView<E> {
         let is_new = position.is_none();
         let mut at = position.map_or(SegmentQuery::First, |position| SegmentQuery::Number(position.number));
         let before = position.map(|position| position.lsn);
-        let mut last: Option<Arc<SegmentReader<E>>> = None;
+        let mut last: Option<Arc<SegmentReader>> = None;
 
         while let Some(segment) = chain.locate(at)? {
             let from = match *position {
@@ -168,8 +168,8 @@ impl<E: Env> ManifestView<E> {
     /// Replays the segment's frames in `range` and returns the end position.
     fn read(
         &self,
-        chain: &ReadOnlyChain<E>,
-        reader: &Arc<SegmentReader<E>>,
+        chain: &ReadOnlyChain,
+        reader: &Arc<SegmentReader>,
         range: std::ops::Range<u64>,
         builder: &mut StateBuilder,
     ) -> Result<u64> {
@@ -195,8 +195,8 @@ impl<E: Env> ManifestView<E> {
 
     /// Fails if a later frame proves that the bad frame at `end` was durable, and is therefore corrupt rather than
     /// torn.
-    fn check_past_bad_frame(&self, chain: &ReadOnlyChain<E>, reader: &Arc<SegmentReader<E>>, end: Lsn) -> Result<()> {
-        let trailing = scan_past_bad_frame(&self.env, reader.clone(), reader.header(), reader.bytes(), end.0)?;
+    fn check_past_bad_frame(&self, chain: &ReadOnlyChain, reader: &Arc<SegmentReader>, end: Lsn) -> Result<()> {
+        let trailing = scan_past_bad_frame(reader.clone(), reader.header(), reader.bytes(), end.0)?;
         if trailing.durable <= end.0 {
             return Ok(());
         }
@@ -209,7 +209,7 @@ impl<E: Env> ManifestView<E> {
     }
 }
 
-impl<E: Env> ManifestSource for ManifestView<E> {
+impl ManifestSource for ManifestView {
     fn show(&self, visit: &mut dyn FnMut(&ManifestState)) {
         self.with(visit);
     }
@@ -219,7 +219,7 @@ impl<E: Env> ManifestSource for ManifestView<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for ManifestView<E> {
+impl std::fmt::Debug for ManifestView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ManifestView({})", self.dir.display())
     }

@@ -19,8 +19,7 @@
 
 use crate::aof::knobs;
 use crate::aof::manifest::SegmentEntry;
-use crate::env::CurrentEnv;
-use crate::env::Mono;
+use aidb_env::Mono;
 
 /// 2020-01-01. An earlier time means that the clock has not been set.
 const VALID_TIME_MIN: u64 = 1_577_836_800_000_000;
@@ -67,7 +66,7 @@ impl Ages {
             self.jumps.pop_if(|(_, ahead)| *ahead == 0);
         }
 
-        if knobs::CLOCK_JUMPS_MAX.is_exceeded(&CurrentEnv, self.jumps.len()) {
+        if knobs::CLOCK_JUMPS_MAX.is_exceeded(self.jumps.len()) {
             let (_, ahead) = self.jumps.remove(0);
             self.jumps[0].1 += ahead;
         }
@@ -151,7 +150,7 @@ mod tests {
         for year in 0..100 {
             observe(&mut ages, NOW + year * YEAR, year);
         }
-        assert!(ages.jumps.len() <= knobs::CLOCK_JUMPS_MAX.get(&CurrentEnv));
+        assert!(ages.jumps.len() <= knobs::CLOCK_JUMPS_MAX.get());
         let now = observe(&mut ages, NOW + 100 * YEAR, 100);
         assert!(!ages.is_expired(NOW, 101 * SECOND, now) && ages.is_expired(NOW, 99 * SECOND, now));
     }

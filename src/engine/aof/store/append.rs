@@ -10,15 +10,13 @@ use super::{Aof, Shared, Ticket};
 use crate::aof::knobs;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::log::LogError;
 use crate::log::format::FrameKind;
 use crate::log::types::{Append, Appended};
-use crate::planted;
+use aidb_env::planted;
 use std::ops::Range;
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Appends one record, which may be empty. The maximum size is 2 GiB minus 4101 bytes.
     ///
     /// Waits while [`pending_bytes_max`](super::AofConfig::pending_bytes_max) bytes are not durable, or
@@ -33,7 +31,7 @@ impl<E: Env> Aof<E> {
     /// # Durability
     /// The record is durable once the [`FlushStrategy`](super::FlushStrategy) triggers a sync or a wait on the ticket
     /// returns.
-    pub fn append(&self, record: &[u8]) -> Result<Ticket<E>> {
+    pub fn append(&self, record: &[u8]) -> Result<Ticket> {
         self.append_tagged(0, record)
     }
 
@@ -41,7 +39,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Same as [`append`](Self::append).
-    pub fn append_tagged(&self, tag: u32, record: &[u8]) -> Result<Ticket<E>> {
+    pub fn append_tagged(&self, tag: u32, record: &[u8]) -> Result<Ticket> {
         self.shared.admit()?;
         let appended = self.shared.append_one(None, tag, record)?;
         self.shared.appended(appended.first_id + 1, &appended);
@@ -52,7 +50,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Same as [`append`](Self::append), and [`LogError::WouldBlock`].
-    pub fn try_append(&self, record: &[u8]) -> Result<Ticket<E>> {
+    pub fn try_append(&self, record: &[u8]) -> Result<Ticket> {
         self.shared.try_admit()?;
         let appended = self.shared.append_one(None, 0, record)?;
         self.shared.appended(appended.first_id + 1, &appended);
@@ -64,7 +62,7 @@ impl<E: Env> Aof<E> {
     /// # Errors
     /// Same as [`append`](Self::append). Also returns [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the
     /// batch is empty or has too many records.
-    pub fn append_batch(&self, records: &[impl AsRef<[u8]>]) -> Result<Ticket<E>> {
+    pub fn append_batch(&self, records: &[impl AsRef<[u8]>]) -> Result<Ticket> {
         let appended = self.append_records(records)?;
         let count = records.len() as u64;
         self.shared.appended(appended.first_id + count, &appended);
@@ -102,9 +100,7 @@ impl<E: Env> Aof<E> {
         };
         let lengths = records.iter().map(|record| Length::encode(record.as_ref().len()));
 
-        if !knobs::SMALL_RECORD_BYTES
-            .record(&CurrentEnv, bytes >= records.len() * knobs::SMALL_RECORD_BYTES.get(&CurrentEnv))
-        {
+        if !knobs::SMALL_RECORD_BYTES.record(bytes >= records.len() * knobs::SMALL_RECORD_BYTES.get()) {
             let mut payload = Vec::with_capacity(bytes + records.len() * LENGTH_BYTES_MAX);
             for (length, record) in lengths.zip(records) {
                 payload.extend_from_slice(length.as_slice());
@@ -147,7 +143,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// A raised fence is made durable before the append, and stays raised even if the append is rejected.
-    pub fn append_if(&self, next_id: u64, fence: u64, record: &[u8]) -> Result<Ticket<E>> {
+    pub fn append_if(&self, next_id: u64, fence: u64, record: &[u8]) -> Result<Ticket> {
         let shared = &self.shared;
         shared.admit()?;
         // Hold the lock during the append, so that no call succeeds with a fence that was just overtaken.
@@ -156,7 +152,7 @@ impl<E: Env> Aof<E> {
             return Err(LogError::Fenced { fence, highest: *highest }.into());
         }
 
-        planted!(shared.env, "aof_fence_not_persisted" => *highest = fence);
+        planted!("aof_fence_not_persisted" => *highest = fence);
         if fence > *highest {
             shared.commit(Edit::Fence(fence))?;
             *highest = fence;
@@ -169,7 +165,7 @@ impl<E: Env> Aof<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Wakes the flusher and background thread if an append has given them work. `next_id` is the ID after its last
     /// record.
     #[inline]

@@ -13,13 +13,13 @@ pub(super) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
         if done() {
             return;
         }
-        StdEnv.sleep(Duration::from_millis(5));
+        Env::current().sleep(Duration::from_millis(5));
     }
     panic!("{what} did not happen in twenty seconds");
 }
 
 fn config(archive: &Path) -> AofConfig {
-    let storage = FilesystemArchiveStorage::new(StdEnv, archive).unwrap();
+    let storage = FilesystemArchiveStorage::new(Env::current(), archive).unwrap();
     AofConfig {
         segment_bytes: 64 << 10,
         background_interval: Duration::from_millis(5),
@@ -52,7 +52,7 @@ fn local_segments(aof: &Aof) -> usize {
 #[test]
 fn a_segment_that_was_truncated_while_active_does_not_hold_up_archiving() {
     let dir = tempfile::tempdir().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config(&dir.path().join("archive"))).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path().join("log"), config(&dir.path().join("archive"))).unwrap();
     fill(&aof, 1, 3);
     aof.truncate_before(3).unwrap();
     aof.seal().unwrap();
@@ -71,7 +71,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     let archive = dir.path().join("archive");
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let config = AofConfig { compression_level: Some(3), encryption: Some(keys), ..config(&archive) };
-    let (aof, _) = Aof::open(StdEnv, &at, config.clone()).unwrap();
+    let (aof, _) = Aof::open(Env::current(), &at, config.clone()).unwrap();
     fill(&aof, 1, 1001);
 
     // Only the active segment and the newest archived one stay local.
@@ -80,7 +80,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     let segments = aof.segments();
     assert!(segments.len() > 10 && segments.windows(2).all(|pair| pair[0].next_id == pair[1].base_id));
     aof.close().unwrap();
-    let (aof, report) = Aof::open(StdEnv, &at, config.clone()).unwrap();
+    let (aof, report) = Aof::open(Env::current(), &at, config.clone()).unwrap();
     assert_eq!((report.first_id, report.next_id, report.archive.rebuilt), (1, 1001, false));
     assert!(report.archive.archived_segments > 9);
     fill(&aof, 1001, 1101);
@@ -96,7 +96,7 @@ fn archived_segments_are_read_back_across_opens_and_expire() {
     aof.close().unwrap();
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
     let without = AofConfig { archive: None, ..config };
-    let error = Aof::open(StdEnv, &at, without).unwrap_err();
+    let error = Aof::open(Env::current(), &at, without).unwrap_err();
     assert!(error.to_string().contains("archive is not configured"), "{error}");
 }
 
@@ -107,15 +107,15 @@ fn a_failed_upload_fails_no_append() {
     let away = dir.path().join("away");
     // Use a long interval so that the test drives archiving.
     let config = AofConfig { background_interval: Duration::from_secs(3600), ..config(&archive) };
-    let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path().join("log"), config).unwrap();
     fill(&aof, 1, 11);
-    StdEnv.disk().rename(&archive, &away).unwrap();
+    Env::current().disk().rename(&archive, &away).unwrap();
     fill(&aof, 11, 301);
     aof.shared.archive_once();
     let unarchived = || aof.shared.archive.unarchived(&aof.shared.log);
     assert!(unarchived() > 3);
     fill(&aof, 301, 601);
-    StdEnv.disk().rename(&away, &archive).unwrap();
+    Env::current().disk().rename(&away, &archive).unwrap();
 
     // The archiver tries again after a pause.
     eventually("archiving of all segments", || {
@@ -135,7 +135,7 @@ fn appends_wait_for_the_archive_when_configured() {
         background_interval: Duration::from_secs(3600),
         ..config(&dir.path().join("archive"))
     };
-    let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path().join("log"), config).unwrap();
     fill(&aof, 1, 1001);
     assert!(aof.shared.counters.pressure_waits.load(Ordering::Relaxed) > 3);
     assert!(aof.shared.archive.unarchived(&aof.shared.log) <= 1);

@@ -11,24 +11,24 @@ use super::Shared;
 use super::config::{AofConfig, ArchiveConfig};
 use crate::aof::knobs;
 use crate::base::Result;
-use crate::env::{Env, Mutex};
 use crate::log::chain::{SegmentChain, SegmentQuery};
 use crate::log::handle::Log;
+use aidb_env::{Env, Mutex};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The archive of one store.
-pub(super) struct Archive<E: Env> {
-    parts: Option<Parts<E>>,
+pub(super) struct Archive {
+    parts: Option<Parts>,
     /// Sealed but unarchived segments at the last count, minus the log's rolls at that time.
     unarchived: AtomicU64,
 }
 
-struct Parts<E: Env> {
-    remote: Arc<RemoteSegments<E>>,
-    archiver: Mutex<E, Archiver<E>>,
-    stats: Mutex<E, ArchiveStats>,
+struct Parts {
+    remote: Arc<RemoteSegments>,
+    archiver: Mutex<Archiver>,
+    stats: Mutex<ArchiveStats>,
 }
 
 /// Returns the archive that can restore a lost manifest.
@@ -38,28 +38,24 @@ pub(super) fn source(config: &AofConfig) -> Option<Source<'_>> {
 }
 
 /// Returns the reader of the segments that `manifest` lists as archived, if there is an archive.
-pub(super) fn remote<E: Env>(
-    env: &E,
-    config: &AofConfig,
-    manifest: Arc<dyn ManifestSource>,
-) -> Option<Arc<RemoteSegments<E>>> {
+pub(super) fn remote(config: &AofConfig, manifest: Arc<dyn ManifestSource>) -> Option<Arc<RemoteSegments>> {
     let ArchiveConfig { storage, cache_bytes, .. } = config.archive.as_ref()?;
-    Some(RemoteSegments::new(env.clone(), storage.clone(), config.encryption.clone(), manifest, *cache_bytes))
+    Some(RemoteSegments::new(storage.clone(), config.encryption.clone(), manifest, *cache_bytes))
 }
 
-impl<E: Env> Archive<E> {
+impl Archive {
     /// Sets up archiving if `config` enables it.
     pub(super) fn new(
-        env: &E,
+        env: &Env,
         dir: &Path,
         config: &AofConfig,
-        log: &Log<E>,
-        manifest: &Arc<Manifest<E>>,
-    ) -> Result<Archive<E>> {
+        log: &Log,
+        manifest: &Arc<Manifest>,
+    ) -> Result<Archive> {
         let archive = Archive { parts: None, unarchived: AtomicU64::new(0) };
         let Some(archive_config) = &config.archive else { return Ok(archive) };
         let keys = config.encryption.clone();
-        let Some(remote) = remote(env, config, manifest.clone()) else { return Ok(archive) };
+        let Some(remote) = remote(config, manifest.clone()) else { return Ok(archive) };
         let options = ArchiverOptions {
             prefix: archive_config.prefix.clone(),
             local_segments: archive_config.local_segments,
@@ -69,18 +65,14 @@ impl<E: Env> Archive<E> {
         };
         let archiver =
             Archiver::new(env.clone(), dir.to_path_buf(), log.clone(), manifest.clone(), remote.clone(), options)?;
-        let parts = Parts {
-            remote,
-            archiver: Mutex::<E, _>::new(archiver),
-            stats: Mutex::<E, _>::new(ArchiveStats::default()),
-        };
+        let parts = Parts { remote, archiver: Mutex::new(archiver), stats: Mutex::new(ArchiveStats::default()) };
         let archive = Archive { parts: Some(parts), ..archive };
         archive.count(log, manifest);
         Ok(archive)
     }
 
     /// Returns the reader of archived segments for cursors.
-    pub(super) fn remote(&self) -> Option<Arc<RemoteSegments<E>>> {
+    pub(super) fn remote(&self) -> Option<Arc<RemoteSegments>> {
         self.parts.as_ref().map(|parts| parts.remote.clone())
     }
 
@@ -95,17 +87,17 @@ impl<E: Env> Archive<E> {
     }
 
     /// Returns the number of sealed but unarchived segments; 0 without an archive.
-    pub(super) fn unarchived_if_any(&self, log: &Log<E>) -> u64 {
+    pub(super) fn unarchived_if_any(&self, log: &Log) -> u64 {
         if self.parts.is_some() { self.unarchived(log) } else { 0 }
     }
 
     /// Returns the number of sealed but unarchived segments. Only meaningful if an archive is configured.
     #[inline]
-    pub(super) fn unarchived(&self, log: &Log<E>) -> u64 {
+    pub(super) fn unarchived(&self, log: &Log) -> u64 {
         self.unarchived.load(Ordering::Relaxed).wrapping_add(log.rolls())
     }
 
-    fn count(&self, log: &Log<E>, manifest: &Manifest<E>) {
+    fn count(&self, log: &Log, manifest: &Manifest) {
         // A concurrent roll is counted twice until the next count, but never missed.
         let rolls = log.rolls();
         let segments = log.segments();
@@ -114,14 +106,14 @@ impl<E: Env> Archive<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Archives, unlinks and deletes the segments that are due. A failure loses no record, and the archiver schedules
     /// the retry.
     pub(super) fn archive_once(&self) {
         let Some(parts) = &self.archive.parts else { return };
         self.release_truncated();
         let mut archiver = parts.archiver.lock();
-        for _ in 0..knobs::ARCHIVER_STEPS_MAX.get(&self.env) {
+        for _ in 0..knobs::ARCHIVER_STEPS_MAX.get() {
             let stepped = archiver.step();
             *parts.stats.lock() = archiver.stats();
             let before = self.archive.unarchived(&self.log);
@@ -137,7 +129,7 @@ impl<E: Env> Shared<E> {
                 Err(error) => return self.record_nonfatal_error(error),
             }
         }
-        knobs::ARCHIVER_STEPS_MAX.record(&self.env, true);
+        knobs::ARCHIVER_STEPS_MAX.record(true);
         self.background.kick();
     }
 

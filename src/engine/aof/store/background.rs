@@ -13,7 +13,7 @@ use super::errors::Errors;
 use crate::aof::knobs;
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
+use aidb_env::{Condvar, Env, Mono, Mutex, hooks};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ const IDLE_MARK_DELAY: Duration = Duration::from_secs(1);
 const DORMANT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The signal that the background thread sleeps on.
-pub(super) struct Background<E: Env> {
-    signal: Mutex<E, Signal>,
-    work: Condvar<E>,
+pub(super) struct Background {
+    signal: Mutex<Signal>,
+    work: Condvar,
     /// Set when the thread is dormant or about to be, so that the next append wakes it.
     is_dormant: AtomicBool,
 }
@@ -39,17 +39,17 @@ struct Signal {
     stop: bool,
 }
 
-impl<E: Env> Default for Background<E> {
-    fn default() -> Background<E> {
+impl Default for Background {
+    fn default() -> Background {
         Background {
-            signal: Mutex::<E, _>::new(Signal::default()),
-            work: Condvar::<E>::default(),
+            signal: Mutex::new(Signal::default()),
+            work: Condvar::default(),
             is_dormant: AtomicBool::new(false),
         }
     }
 }
 
-impl<E: Env> Background<E> {
+impl Background {
     /// Wakes the thread, because there is work.
     pub(super) fn kick(&self) {
         self.signal.lock().notified = true;
@@ -76,7 +76,7 @@ impl<E: Env> Background<E> {
     }
 
     /// Sleeps for `time`, or until kicked unless `is_backoff` is set. Returns false if the thread should exit.
-    fn sleep(&self, env: &E, time: Duration, is_backoff: bool) -> bool {
+    fn sleep(&self, env: &Env, time: Duration, is_backoff: bool) -> bool {
         let deadline = env.now().after(time);
         let mut signal = self.signal.lock();
         while !signal.stop && (is_backoff || !signal.notified) {
@@ -104,7 +104,7 @@ struct LoopState {
     is_settled: bool,
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// The background thread's main loop.
     pub(super) fn run_background(&self) {
         let interval = self.config.background_interval;
@@ -158,7 +158,7 @@ impl<E: Env> Shared<E> {
         let now = self.env.now();
         if !self.config.preallocate
             || !self.log.wants_spare()
-            || state.spare_failed_at.is_some_and(|at| !knobs::SPARE_RETRY_DELAY.is_reached(&self.env, now.since(at)))
+            || state.spare_failed_at.is_some_and(|at| !knobs::SPARE_RETRY_DELAY.is_reached(now.since(at)))
         {
             return Ok(());
         }
@@ -180,7 +180,7 @@ impl<E: Env> Shared<E> {
     fn mark_if_idle(&self, state: &mut LoopState) -> Result<()> {
         let end = self.log.end().0;
         let now = self.env.now();
-        let is_long_idle = |since| knobs::DORMANT_AFTER.is_reached(&self.env, now.since(since));
+        let is_long_idle = |since| knobs::DORMANT_AFTER.is_reached(now.since(since));
         state.is_settled = state.marked && state.idle.is_some_and(|(at, since)| at == end && is_long_idle(since));
         match state.idle {
             Some((at, since)) if at == end => {
@@ -212,11 +212,11 @@ impl<E: Env> Shared<E> {
         self.record_error(error, Errors::keep);
     }
 
-    fn record_error(&self, error: Error, take: fn(&Errors<E>, Error)) {
+    fn record_error(&self, error: Error, take: fn(&Errors, Error)) {
         if self.background.stopping() {
             return;
         }
-        self.env.reached("aof.background_failed");
+        hooks::reached("aof.background_failed");
         logging::warn!(dir = %self.dir.display(), %error, "background work failed");
         take(&self.errors, error);
         // Wake the appends that wait for space, so that they return the error.

@@ -5,11 +5,11 @@
 
 use super::Shared;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::log::LogError;
+use aidb_env::hooks;
 use std::sync::atomic::Ordering;
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Returns the exceeded limit, if there is one.
     #[inline]
     fn pressure(&self) -> Option<LogError> {
@@ -72,7 +72,7 @@ impl<E: Env> Shared<E> {
 
     #[cold]
     fn wait_for_room(&self) -> Result<()> {
-        self.env.reached("aof.pressure");
+        hooks::reached("aof.pressure");
         self.counters.pressure_waits.fetch_add(1, Ordering::Relaxed);
         self.relieve();
         let can_stop_waiting = || self.pressure().is_none() || self.ended() || self.errors.has_unreported();

@@ -6,7 +6,6 @@
 
 use super::super::archive::ArchiveStorage;
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
 use crate::log::knobs::JOINED_BYTES;
 use crate::log::types::LogOptions;
 use crate::log::{KeyRing, LogError};
@@ -272,7 +271,7 @@ impl AofConfig {
             spare_segments: self.spare_segments,
             buffer_bytes: self.buffer_bytes,
             ids_contiguous: true,
-            joined_bytes: JOINED_BYTES.get(&CurrentEnv),
+            joined_bytes: JOINED_BYTES.get(),
             index: true,
             keys: self.encryption.clone(),
             ..LogOptions::default()

@@ -5,7 +5,6 @@
 
 use super::Shared;
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
 use crate::log::notifier::WakerKey;
 use crate::log::types::Lsn;
 use std::future::Future;
@@ -15,14 +14,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Follows the durable end of a store.
-pub struct DurableWatch<E: Env = StdEnv> {
-    shared: Arc<Shared<E>>,
+pub struct DurableWatch {
+    shared: Arc<Shared>,
     seen: Lsn,
     key: WakerKey,
 }
 
-impl<E: Env> DurableWatch<E> {
-    pub(super) fn new(shared: &Arc<Shared<E>>) -> DurableWatch<E> {
+impl DurableWatch {
+    pub(super) fn new(shared: &Arc<Shared>) -> DurableWatch {
         DurableWatch { shared: Arc::clone(shared), seen: shared.log.durable(), key: WakerKey::default() }
     }
 
@@ -59,18 +58,18 @@ impl<E: Env> DurableWatch<E> {
     ///
     /// # Errors
     /// Same as [`wait_past`](Self::wait_past).
-    pub fn changed(&mut self) -> Changed<'_, E> {
+    pub fn changed(&mut self) -> Changed<'_> {
         Changed(self)
     }
 }
 
-impl<E: Env> Drop for DurableWatch<E> {
+impl Drop for DurableWatch {
     fn drop(&mut self) {
         self.shared.log.watch().leave(&mut self.key);
     }
 }
 
-impl<E: Env> std::fmt::Debug for DurableWatch<E> {
+impl std::fmt::Debug for DurableWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DurableWatch").field("seen", &self.seen).finish_non_exhaustive()
     }
@@ -78,15 +77,15 @@ impl<E: Env> std::fmt::Debug for DurableWatch<E> {
 
 /// The future returned by [`DurableWatch::changed`].
 #[must_use = "futures do nothing unless awaited"]
-pub struct Changed<'w, E: Env = StdEnv>(&'w mut DurableWatch<E>);
+pub struct Changed<'w>(&'w mut DurableWatch);
 
-impl<E: Env> std::fmt::Debug for Changed<'_, E> {
+impl std::fmt::Debug for Changed<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Changed").field(&self.0).finish()
     }
 }
 
-impl<E: Env> Future for Changed<'_, E> {
+impl Future for Changed<'_> {
     type Output = Result<Lsn>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<Lsn>> {
@@ -105,7 +104,7 @@ impl<E: Env> Future for Changed<'_, E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Returns true if no further record will become durable, because the store is poisoned or closed.
     pub(super) fn ended(&self) -> bool {
         self.check_running().is_err()

@@ -5,15 +5,14 @@
 
 use crate::aof::knobs;
 use crate::base::Error;
-use crate::env::CurrentEnv;
-use crate::env::{Env, Mutex};
+use aidb_env::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A store's background errors.
-pub(super) struct Errors<E: Env> {
+pub(super) struct Errors {
     unreported: AtomicBool,
-    lists: Mutex<E, Lists>,
+    lists: Mutex<Lists>,
 }
 
 #[derive(Default)]
@@ -31,19 +30,19 @@ impl Lists {
 }
 
 fn push_bounded(list: &mut VecDeque<Error>, error: Error) {
-    if knobs::ERRORS_KEPT_MAX.is_reached(&CurrentEnv, list.len()) {
+    if knobs::ERRORS_KEPT_MAX.is_reached(list.len()) {
         list.pop_front();
     }
     list.push_back(error);
 }
 
-impl<E: Env> Default for Errors<E> {
-    fn default() -> Errors<E> {
-        Errors { unreported: AtomicBool::new(false), lists: Mutex::<E, _>::new(Lists::default()) }
+impl Default for Errors {
+    fn default() -> Errors {
+        Errors { unreported: AtomicBool::new(false), lists: Mutex::new(Lists::default()) }
     }
 }
 
-impl<E: Env> Errors<E> {
+impl Errors {
     /// Records an error and queues it for the next caller.
     pub(super) fn push(&self, error: Error) {
         let lists = &mut *self.lists.lock();
@@ -86,26 +85,25 @@ impl<E: Env> Errors<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     #[test]
     fn each_error_is_reported_once_and_the_latest_are_kept() {
-        let errors = Errors::<StdEnv>::default();
+        let errors = Errors::default();
         assert!(!errors.has_unreported() && errors.take().is_none());
         for number in 0..100 {
             errors.push(Error::invalid_argument(number));
         }
         assert!(errors.has_unreported());
-        assert_eq!((errors.total(), errors.kept().len()), (100, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv)));
+        assert_eq!((errors.total(), errors.kept().len()), (100, knobs::ERRORS_KEPT_MAX.get()));
         let reported = std::iter::from_fn(|| errors.take()).count();
         assert_eq!(
             (reported, errors.has_unreported(), errors.kept().len()),
-            (knobs::ERRORS_KEPT_MAX.get(&CurrentEnv), false, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv))
+            (knobs::ERRORS_KEPT_MAX.get(), false, knobs::ERRORS_KEPT_MAX.get())
         );
         errors.keep(Error::closed());
         assert_eq!(
             (errors.has_unreported(), errors.total(), errors.kept().len()),
-            (false, 101, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv))
+            (false, 101, knobs::ERRORS_KEPT_MAX.get())
         );
     }
 }

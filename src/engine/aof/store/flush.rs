@@ -16,10 +16,9 @@ use super::Shared;
 use super::config::FlushStrategy;
 use crate::aof::knobs;
 use crate::base::Result;
-use crate::env::CurrentEnv;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
 use crate::log::metrics::FlushCause;
 use crate::log::types::Lsn;
+use aidb_env::{Condvar, Env, Mono, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -38,12 +37,12 @@ pub(super) struct Alarm {
 }
 
 /// The signal and state that the flusher sleeps on.
-pub(super) struct Flusher<E: Env> {
+pub(super) struct Flusher {
     alarm: Alarm,
     /// The highest position that a task or blocked append has asked to have synced.
     requested: AtomicU64,
-    signal: Mutex<E, Signal>,
-    work: Condvar<E>,
+    signal: Mutex<Signal>,
+    work: Condvar,
 }
 
 #[derive(Default)]
@@ -52,18 +51,18 @@ struct Signal {
     stop: bool,
 }
 
-impl<E: Env> Default for Flusher<E> {
-    fn default() -> Flusher<E> {
+impl Default for Flusher {
+    fn default() -> Flusher {
         Flusher {
             alarm: Alarm { id: AtomicU64::new(NEVER), end: AtomicU64::new(NEVER) },
             requested: AtomicU64::new(0),
-            signal: Mutex::<E, _>::new(Signal::default()),
-            work: Condvar::<E>::default(),
+            signal: Mutex::new(Signal::default()),
+            work: Condvar::default(),
         }
     }
 }
 
-impl<E: Env> Flusher<E> {
+impl Flusher {
     /// Wakes the flusher if an append has reached its alarm. `id` is the next ID and `end` the log's end after the
     /// append.
     #[inline]
@@ -112,7 +111,7 @@ impl<E: Env> Flusher<E> {
     }
 
     /// Sleeps until the thread is woken or stopped, or the deadline passes.
-    fn sleep(&self, env: &E, until: Option<Mono>) {
+    fn sleep(&self, env: &Env, until: Option<Mono>) {
         let mut signal = self.signal.lock();
         while !signal.notified && !signal.stop {
             match until.map(|until| until.since(env.now())) {
@@ -141,7 +140,7 @@ impl Limits {
     fn new(strategy: FlushStrategy, pending_bytes_max: u64) -> Limits {
         let is_async = strategy == FlushStrategy::Async;
         // Sync before appends have to wait for space.
-        let bytes = (pending_bytes_max / 2).min(if is_async { knobs::ASYNC_BYTES.get(&CurrentEnv) } else { NEVER });
+        let bytes = (pending_bytes_max / 2).min(if is_async { knobs::ASYNC_BYTES.get() } else { NEVER });
         Limits {
             strategy,
             records: strategy.records().unwrap_or(NEVER),
@@ -179,7 +178,7 @@ enum Action {
     },
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// The flusher thread's main loop.
     pub(super) fn run_flusher(&self) {
         let limits = Limits::new(self.config.flush_strategy, self.config.pending_bytes_max);
@@ -245,7 +244,7 @@ impl<E: Env> Shared<E> {
         }
 
         let has_many_bytes = end.0 - durable.0 >= limits.bytes;
-        knobs::ASYNC_BYTES.record(&self.env, has_many_bytes && limits.strategy == FlushStrategy::Async);
+        knobs::ASYNC_BYTES.record(has_many_bytes && limits.strategy == FlushStrategy::Async);
         if next_id.saturating_sub(durable_id) >= limits.records || has_many_bytes {
             return Action::Sync(limits.batch_cause());
         }

@@ -5,7 +5,6 @@
 
 use super::{Aof, Shared};
 use crate::base::exposition::{Exposition, MetricKind};
-use crate::env::Env;
 use crate::log::metrics::{Distribution, FlushControllerMetrics};
 #[cfg(feature = "async")]
 use std::sync::Arc;
@@ -74,7 +73,7 @@ fn rate(count: u64, time: Duration) -> f64 {
     if time.is_zero() { 0.0 } else { count as f64 / time.as_secs_f64() }
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Returns the flush statistics.
     pub fn flush_metrics(&self) -> FlushControllerMetrics {
         self.shared.flushes()
@@ -95,7 +94,6 @@ impl<E: Env> Aof<E> {
 
     /// Returns all metrics in the Prometheus text format (version 0.0.4), with names prefixed by `aidb_aof_`. The
     /// exporter can add its own labels.
-    #[inline(never)]
     pub fn prometheus(&self) -> String {
         let mut text = PrometheusWriter(Exposition::new("aidb_aof"));
         text.flushes(&self.flush_metrics());
@@ -107,7 +105,7 @@ impl<E: Env> Aof<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     fn flushes(&self) -> FlushControllerMetrics {
         let metrics = self.log.flushes().snapshot();
         // Read the position after the snapshot, so that the pending counts cannot underflow.
@@ -231,7 +229,7 @@ mod tests {
     use crate::base::exposition::parsed;
     use crate::log::test_env::TestEnv;
 
-    fn store(env: &TestEnv) -> Aof<TestEnv> {
+    fn store(env: &TestEnv) -> Aof {
         let config = AofConfig {
             flush_strategy: FlushStrategy::Batched(1 << 20),
             segment_bytes: 64 << 10,
@@ -239,7 +237,7 @@ mod tests {
             preallocate: false,
             ..AofConfig::default()
         };
-        Aof::open(env.clone(), "aof", config).unwrap().0
+        Aof::open(env.env(), "aof", config).unwrap().0
     }
 
     #[test]

@@ -70,13 +70,14 @@ use super::archive::reconcile;
 use super::archive::reconcile::ReconcileReport;
 use super::manifest::{Edit, Manifest, SegmentEntry};
 use super::reader_pool::ReaderPool;
+use crate::base::file_check::hold_and_lock;
 use crate::base::logging;
 use crate::base::{Error, Result, report_panic, while_dropping};
-use crate::env::{Disk, Env, EnvJoin, Mono, Mutex, StdEnv, hold_and_lock};
 use crate::log::handle::Log;
 use crate::log::metrics::FlushCause;
 use crate::log::types;
 use crate::log::types::Lsn;
+use aidb_env::{DirLock, Env, JoinHandle, Mono, Mutex};
 use archiving::Archive;
 use background::Background;
 use errors::Errors;
@@ -91,9 +92,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// ```
 /// # use aidb_engine as aidb;
 /// use aidb::aof::{Aof, AofConfig};
-/// use aidb::env::StdEnv;
+/// use aidb::env::Env;
 /// # let dir = tempfile::tempdir()?;
-/// let (aof, _report) = Aof::open(StdEnv, dir.path(), AofConfig::default())?;
+/// let (aof, _report) = Aof::open(Env::current(), dir.path(), AofConfig::default())?;
 /// let ticket = aof.append(b"first")?;
 /// aof.append_batch(&["second", "third"])?.wait()?;
 /// assert!(ticket.is_durable());
@@ -105,43 +106,36 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Once a wait on a [`Ticket`] returns, its records and all earlier ones survive a power loss. Some prefix of the later
 /// batches also survives. [`FlushStrategy`] determines when the store syncs on its own. Dropping the last handle closes
 /// the store, but only [`close`](Aof::close) reports errors.
-pub struct Aof<E: Env = StdEnv> {
-    shared: Arc<Shared<E>>,
-    owner: Arc<Owner<E>>,
+#[derive(Clone)]
+pub struct Aof {
+    shared: Arc<Shared>,
+    owner: Arc<Owner>,
 }
 
-impl<E: Env> Clone for Aof<E> {
-    fn clone(&self) -> Aof<E> {
-        Aof { shared: Arc::clone(&self.shared), owner: Arc::clone(&self.owner) }
-    }
-}
-
-impl<E: Env> std::fmt::Debug for Aof<E> {
+impl std::fmt::Debug for Aof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Aof").field("path", &self.shared.dir).finish_non_exhaustive()
     }
 }
 
-type DirLockOf<E> = <<E as Env>::Disk as Disk>::DirLock;
-
 /// The state shared by handles, tickets and threads.
-struct Shared<E: Env> {
-    env: E,
+struct Shared {
+    env: Env,
     dir: PathBuf,
     config: AofConfig,
-    log: Log<E>,
-    readers: Arc<ReaderPool<E>>,
-    manifest: Arc<Manifest<E>>,
-    archive: Archive<E>,
-    flusher: Flusher<E>,
-    background: Background<E>,
-    errors: Errors<E>,
+    log: Log,
+    readers: Arc<ReaderPool>,
+    manifest: Arc<Manifest>,
+    archive: Archive,
+    flusher: Flusher,
+    background: Background,
+    errors: Errors,
     counters: Counters,
     /// The cause recorded for a flush that a waiting thread leads.
     wait_cause: FlushCause,
     /// The highest fencing token seen so far.
-    fence: Mutex<E, u64>,
-    retention_state: Mutex<E, RetentionState>,
+    fence: Mutex<u64>,
+    retention_state: Mutex<RetentionState>,
     /// The oldest visible record.
     first_id: AtomicU64,
     /// The next ID when the store was opened.
@@ -151,8 +145,8 @@ struct Shared<E: Env> {
     closing: AtomicBool,
     /// No further record will become durable.
     closed: AtomicBool,
-    dir_lock: Mutex<E, Option<DirLockOf<E>>>,
-    threads: Mutex<E, Vec<E::Join>>,
+    dir_lock: Mutex<Option<DirLock>>,
+    threads: Mutex<Vec<JoinHandle>>,
 }
 
 /// Backpressure counters.
@@ -163,9 +157,9 @@ struct Counters {
 }
 
 /// Closes the store when the last handle is dropped. This is separate from `Shared`, which the threads also keep alive.
-struct Owner<E: Env>(Arc<Shared<E>>);
+struct Owner(Arc<Shared>);
 
-impl<E: Env> Drop for Owner<E> {
+impl Drop for Owner {
     fn drop(&mut self) {
         while_dropping(|| self.0.close_on_drop());
     }
@@ -185,7 +179,7 @@ pub struct RecoveryReport {
     pub archive: ReconcileReport,
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Opens the store in directory `dir` of `env`, creating it if there is none.
     ///
     /// # Errors
@@ -193,12 +187,11 @@ impl<E: Env> Aof<E> {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if an option is out of range,
     /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset, or an I/O error. A failed open loses
     /// nothing and can be retried.
-    pub fn open(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
+    pub fn open(env: Env, dir: impl AsRef<Path>, config: AofConfig) -> Result<(Aof, RecoveryReport)> {
         Self::open_dir(env, dir.as_ref(), config)
     }
 
-    #[inline(never)]
-    fn open_dir(env: E, dir: &Path, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
+    fn open_dir(env: Env, dir: &Path, config: AofConfig) -> Result<(Aof, RecoveryReport)> {
         config.validate()?;
         let dir = &env.disk().absolute(dir);
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
@@ -224,7 +217,7 @@ impl<E: Env> Aof<E> {
 
     fn start_threads(&self) -> Result<()> {
         let shared = &self.shared;
-        let spawn = |name: &'static str, body: fn(&Shared<E>)| {
+        let spawn = |name: &'static str, body: fn(&Shared)| {
             let shared = Arc::clone(shared);
             let guarded = move || report_panic(|| body(&shared), |panic| shared.on_thread_panic(name, panic));
             let spawned = self.shared.env.spawn(name, guarded);
@@ -262,7 +255,7 @@ impl<E: Env> Aof<E> {
     }
 
     /// Returns a watch on the durable end of the store.
-    pub fn watch_durable(&self) -> DurableWatch<E> {
+    pub fn watch_durable(&self) -> DurableWatch {
         DurableWatch::new(&self.shared)
     }
 
@@ -273,7 +266,6 @@ impl<E: Env> Aof<E> {
     }
 
     /// Returns all segments, oldest first, archived ones included; the last one is the active one.
-    #[inline(never)]
     pub fn segments(&self) -> Vec<SegmentEntry> {
         self.shared.entries()
     }
@@ -286,7 +278,6 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Everything before the returned position survives a power loss.
-    #[inline(never)]
     pub fn seal(&self) -> Result<Lsn> {
         self.shared.take_background_error()?;
         let next = self.shared.log.seal()?;
@@ -309,15 +300,15 @@ impl<E: Env> Aof<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     fn new(
-        env: E,
+        env: Env,
         dir: &Path,
         config: AofConfig,
-        (log, manifest, archive): (Log<E>, Arc<Manifest<E>>, Archive<E>),
+        (log, manifest, archive): (Log, Arc<Manifest>, Archive),
         report: &RecoveryReport,
-        dir_lock: DirLockOf<E>,
-    ) -> Shared<E> {
+        dir_lock: DirLock,
+    ) -> Shared {
         let state = manifest.state();
         let retention_state =
             RetentionState { retention: config.retention, pins: state.pins.clone(), ages: ages::Ages::default() };
@@ -334,15 +325,15 @@ impl<E: Env> Shared<E> {
             errors: Errors::default(),
             counters: Counters::default(),
             wait_cause: if is_sync { FlushCause::Sync } else { FlushCause::Forced },
-            fence: Mutex::<E, _>::new(state.fence),
-            retention_state: Mutex::<E, _>::new(retention_state),
+            fence: Mutex::new(state.fence),
+            retention_state: Mutex::new(retention_state),
             first_id: AtomicU64::new(report.first_id),
             opened_id: report.next_id,
             opened: env.now(),
             closing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            dir_lock: Mutex::<E, _>::new(Some(dir_lock)),
-            threads: Mutex::<E, _>::new(Vec::new()),
+            dir_lock: Mutex::new(Some(dir_lock)),
+            threads: Mutex::new(Vec::new()),
             config,
             env,
         }
@@ -354,7 +345,6 @@ impl<E: Env> Shared<E> {
     }
 
     /// Makes `edit` durable.
-    #[inline(never)]
     fn commit(&self, edit: Edit) -> Result<()> {
         self.manifest.commit(&[edit])
     }
@@ -398,7 +388,6 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    #[inline(never)]
     fn close(&self) -> Result<()> {
         self.check_process()?;
         if self.closing.swap(true, Ordering::AcqRel) {

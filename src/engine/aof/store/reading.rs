@@ -9,25 +9,25 @@ use crate::aof::archive::remote::{self, RemoteSegments};
 use crate::aof::cursor::{Cursor, CursorStart, Record};
 
 /// Creates the store's reader pool.
-pub(super) fn readers<E: Env>(
-    log: &Log<E>,
+pub(super) fn readers(
+    log: &Log,
     config: &AofConfig,
-    manifest: &Arc<Manifest<E>>,
-    remote: Option<Arc<RemoteSegments<E>>>,
-) -> Arc<ReaderPool<E>> {
+    manifest: &Arc<Manifest>,
+    remote: Option<Arc<RemoteSegments>>,
+) -> Arc<ReaderPool> {
     let chain = Arc::new(remote::chain(log.clone(), manifest.clone(), remote));
     ReaderPool::new(chain, config.open_segments_max, config.readers_max)
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Returns a cursor that begins at `from`.
     ///
     /// ```
     /// # use aidb_engine as aidb;
     /// use aidb::aof::{Aof, AofConfig, CursorStart, Until};
-    /// use aidb::env::StdEnv;
+    /// use aidb::env::Env;
     /// # let dir = tempfile::tempdir()?;
-    /// let (aof, _report) = Aof::open(StdEnv, dir.path(), AofConfig::default())?;
+    /// let (aof, _report) = Aof::open(Env::current(), dir.path(), AofConfig::default())?;
     /// aof.append_batch(&["first", "second", "third"])?.wait()?;
     /// let mut cursor = aof.cursor(CursorStart::TailMinus(2))?.until(Until::Count(1));
     /// while let Some(record) = cursor.next_ref() {
@@ -39,7 +39,7 @@ impl<E: Env> Aof<E> {
     /// # Errors
     /// [`ReaderLimitExceeded`](crate::log::LogError::ReaderLimitExceeded) if there are
     /// [`readers_max`](AofConfig::readers_max) cursors.
-    pub fn cursor(&self, from: CursorStart) -> Result<Cursor<E>> {
+    pub fn cursor(&self, from: CursorStart) -> Result<Cursor> {
         self.shared.check_process()?;
         self.shared.readers.cursor(from)
     }
@@ -60,7 +60,7 @@ impl<E: Env> Aof<E> {
     }
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Opens the store in `dir` for reading only, with or without a live writer.
     ///
     /// Takes no lock and changes nothing. Truncated records are hidden. Archived segments are visible if `config` has
@@ -71,12 +71,11 @@ impl<E: Env> Aof<E> {
     /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist,
     /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header, missing segment or corrupt manifest, or
     /// an I/O error.
-    pub fn open_read_only(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<AofReader<E>> {
+    pub fn open_read_only(env: Env, dir: impl AsRef<Path>, config: AofConfig) -> Result<AofReader> {
         Self::open_dir_read_only(env, dir.as_ref(), config)
     }
 
-    #[inline(never)]
-    fn open_dir_read_only(env: E, dir: &Path, config: AofConfig) -> Result<AofReader<E>> {
+    fn open_dir_read_only(env: Env, dir: &Path, config: AofConfig) -> Result<AofReader> {
         config.validate()?;
         let view = StoreView::open(env, dir, &config)?;
         let readers = ReaderPool::new(view.clone(), config.open_segments_max, config.readers_max);
@@ -85,23 +84,23 @@ impl<E: Env> Aof<E> {
 }
 
 /// A store opened for reading only, by [`Aof::open_read_only`].
-pub struct AofReader<E: Env = StdEnv> {
-    pub(super) view: Arc<StoreView<E>>,
-    pub(super) readers: Arc<ReaderPool<E>>,
+pub struct AofReader {
+    pub(super) view: Arc<StoreView>,
+    pub(super) readers: Arc<ReaderPool>,
 }
 
-impl<E: Env> std::fmt::Debug for AofReader<E> {
+impl std::fmt::Debug for AofReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.view.fmt(f)
     }
 }
 
-impl<E: Env> AofReader<E> {
+impl AofReader {
     /// Returns a cursor that begins at `from`. A following cursor lists the directory every few milliseconds.
     ///
     /// # Errors
     /// Same as [`Aof::cursor`].
-    pub fn cursor(&self, from: CursorStart) -> Result<Cursor<E>> {
+    pub fn cursor(&self, from: CursorStart) -> Result<Cursor> {
         self.readers.cursor(from)
     }
 
@@ -117,15 +116,15 @@ impl<E: Env> AofReader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{EnvJoin, StdEnv, read_file, write_file_atomic};
     use crate::log::LogError;
     use crate::log::names::segment_name;
+    use aidb_env::{read_file, write_file_atomic};
     use parking_lot::Mutex;
 
     #[test]
     fn truncated_records_are_hidden_and_followers_end_with_the_last_handle() {
         let dir = tempfile::tempdir().unwrap();
-        let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+        let (aof, _) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
         for number in 0..10u8 {
             drop(aof.append(&[number]).unwrap());
         }
@@ -143,7 +142,8 @@ mod tests {
         let first = follower.next_ref().unwrap().unwrap().id;
         let seen = Arc::new(Mutex::new(vec![first]));
         let into = Arc::clone(&seen);
-        let thread = StdEnv.spawn("follower", move || into.lock().extend(follower.map(|record| record.unwrap().id)));
+        let thread =
+            Env::current().spawn("follower", move || into.lock().extend(follower.map(|record| record.unwrap().id)));
         aof.append_sync(b"eleven").unwrap();
         drop(aof);
         assert!(thread.unwrap().join());
@@ -154,19 +154,19 @@ mod tests {
     fn a_reader_does_not_take_corruption_for_the_end() {
         for len in [20, 2_000, 200_000] {
             let dir = tempfile::tempdir().unwrap();
-            let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+            let (aof, _) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
             for number in 1..=5u8 {
                 aof.append_sync(&vec![number; len]).unwrap();
             }
             aof.close().unwrap();
 
             let path = dir.path().join(segment_name(1));
-            let mut bytes = read_file(StdEnv.disk(), &path).unwrap();
+            let mut bytes = read_file(Env::current().disk(), &path).unwrap();
             let third = bytes.windows(20).position(|window| window == [3; 20]).unwrap();
             bytes[third + 10] ^= 1;
-            write_file_atomic(StdEnv.disk(), &path, &bytes).unwrap();
+            write_file_atomic(Env::current().disk(), &path, &bytes).unwrap();
 
-            let reader = Aof::open_read_only(StdEnv, dir.path(), AofConfig::default()).unwrap();
+            let reader = Aof::open_read_only(Env::current(), dir.path(), AofConfig::default()).unwrap();
             let ids = |from| {
                 let records = reader.cursor(from).unwrap();
                 Vec::from_iter(
@@ -184,8 +184,8 @@ mod tests {
     fn a_concurrent_reader_matches_the_writer_and_both_verify() {
         let dir = tempfile::tempdir().unwrap();
         let config = AofConfig { segment_bytes: 8192, ..AofConfig::default() };
-        let (aof, _) = Aof::open(StdEnv, dir.path(), config.clone()).unwrap();
-        let reader = Aof::open_read_only(StdEnv, dir.path(), config).unwrap();
+        let (aof, _) = Aof::open(Env::current(), dir.path(), config.clone()).unwrap();
+        let reader = Aof::open_read_only(Env::current(), dir.path(), config).unwrap();
         let mut follower = reader.cursor(CursorStart::First).unwrap().follow(true);
         for number in 0..50u8 {
             aof.append_sync(&[number; 700]).unwrap();

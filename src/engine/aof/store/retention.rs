@@ -19,10 +19,10 @@ use super::ages::{Ages, Times};
 use super::config::Retention;
 use super::{Aof, Shared};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::log::LogError;
 use crate::log::chain::SegmentQuery;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 const PINS_MAX: usize = 1024;
 const PIN_NAME_BYTES_MAX: usize = 256;
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Returns the ID of the oldest visible record, or the next ID if there is none.
     pub fn first_id(&self) -> u64 {
         // Cursors see a truncation as soon as it is committed to the manifest.
@@ -47,7 +47,6 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Once this has returned, the records stay removed after a power loss.
-    #[inline(never)]
     pub fn truncate_before(&self, id: u64) -> Result<u64> {
         self.shared.take_background_error()?;
         let (end, next) = self.shared.log.position();
@@ -82,7 +81,6 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Once this has returned, the pin survives a power loss.
-    #[inline(never)]
     pub fn pin(&self, name: &str, id: u64) -> Result<()> {
         let shared = &self.shared;
         let mut retention_state = shared.retention_state.lock();
@@ -114,7 +112,6 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Any manifest error, in which case the pin remains.
-    #[inline(never)]
     pub fn unpin(&self, name: &str) -> Result<bool> {
         let mut retention_state = self.shared.retention_state.lock();
         if !retention_state.pins.contains_key(name) {
@@ -141,7 +138,7 @@ pub(super) struct RetentionState {
     pub(super) ages: Ages,
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Raises the first ID as close to `id` as pins allow and drops earlier segments. Returns the new first ID.
     fn advance_first(&self, id: u64) -> Result<u64> {
         let retention_state = self.retention_state.lock();
@@ -150,7 +147,7 @@ impl<E: Env> Shared<E> {
 
     fn advance_first_with(&self, retention_state: &RetentionState, id: u64) -> Result<u64> {
         let lowest_pin = retention_state.pins.values().copied().min().unwrap_or(u64::MAX);
-        planted!(self.env, "aof_truncate_ignores_pins" => let lowest_pin = u64::MAX);
+        planted!("aof_truncate_ignores_pins" => let lowest_pin = u64::MAX);
         let to = id.min(lowest_pin);
         let first = self.first_id.load(Ordering::Acquire);
         if to <= first {
@@ -168,7 +165,7 @@ impl<E: Env> Shared<E> {
     }
 
     fn persist_first_id(&self, id: u64) -> Result<()> {
-        planted!(self.env, "aof_truncation_not_persisted" => return Ok(()));
+        planted!("aof_truncation_not_persisted" => return Ok(()));
         self.commit(Edit::FirstId(id))
     }
 
@@ -198,7 +195,7 @@ impl<E: Env> Shared<E> {
         let mut keep_from = 0;
         if let Some(age) = age {
             let age = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-            planted!(self.env, "aof_ttl_uses_wall_only" => let log = wall);
+            planted!("aof_ttl_uses_wall_only" => let log = wall);
             let now = Times { wall, log };
             let ages = &retention_state.ages;
             let has_records = segments.last().is_some_and(|active| active.records > 0);
@@ -211,11 +208,7 @@ impl<E: Env> Shared<E> {
         if let Some(bytes) = bytes {
             keep_from = keep_from.max(first_id_within_size(&segments, self.log.durable().0, bytes));
         }
-        self.env.reached(if keep_from > self.first_id.load(Ordering::Acquire) {
-            "aof.expired"
-        } else {
-            "aof.retained"
-        });
+        hooks::reached(if keep_from > self.first_id.load(Ordering::Acquire) { "aof.expired" } else { "aof.retained" });
         self.advance_first_with(&retention_state, keep_from).map(|_| ())
     }
 

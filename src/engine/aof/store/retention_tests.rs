@@ -5,6 +5,7 @@ use super::*;
 use crate::base::ErrorKind;
 use crate::log::LogError;
 use crate::log::test_env::TestEnv;
+use aidb_env::testing::{plant, record_marks, was_reached};
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -20,12 +21,12 @@ fn test_config() -> AofConfig {
     }
 }
 
-fn open(env: &TestEnv) -> Aof<TestEnv> {
-    Aof::open(env.clone(), "aof", test_config()).unwrap().0
+fn open(env: &TestEnv) -> Aof {
+    Aof::open(env.env(), "aof", test_config()).unwrap().0
 }
 
 /// Appends `count` records of 1,000 bytes: about 62 to a segment.
-fn fill(aof: &Aof<TestEnv>, count: usize) {
+fn fill(aof: &Aof, count: usize) {
     for _ in 0..count {
         drop(aof.append(&[1; 1000]).unwrap());
     }
@@ -33,7 +34,7 @@ fn fill(aof: &Aof<TestEnv>, count: usize) {
 }
 
 /// Creates a store with `count` records.
-fn filled(count: usize) -> (TestEnv, Aof<TestEnv>) {
+fn filled(count: usize) -> (TestEnv, Aof) {
     let env = TestEnv::default();
     let aof = open(&env);
     fill(&aof, count);
@@ -49,7 +50,7 @@ fn advance_clocks(env: &TestEnv, from: u64, to: u64) {
 }
 
 /// Creates a store with 200 records appended at hour 100 and `count` more at hour 102, the current time.
-fn filled_over_two_hours(count: usize) -> (TestEnv, Aof<TestEnv>) {
+fn filled_over_two_hours(count: usize) -> (TestEnv, Aof) {
     let env = TestEnv::default();
     env.set_wall(100 * HOUR);
     let aof = open(&env);
@@ -59,7 +60,7 @@ fn filled_over_two_hours(count: usize) -> (TestEnv, Aof<TestEnv>) {
     (env, aof)
 }
 
-fn local_bases(aof: &Aof<TestEnv>) -> Vec<u64> {
+fn local_bases(aof: &Aof) -> Vec<u64> {
     aof.segments().iter().map(|segment| segment.base_id).collect()
 }
 
@@ -90,7 +91,7 @@ fn truncation_drops_whole_segments_and_is_remembered() {
 #[test]
 fn truncation_that_is_not_persisted_comes_back() {
     let (env, aof) = filled(10);
-    env.plant("aof_truncation_not_persisted");
+    plant("aof_truncation_not_persisted");
     aof.truncate_before(5).unwrap();
     aof.close().unwrap();
     assert_eq!(open(&env).first_id(), 1, "the planted bug must take effect");
@@ -115,7 +116,7 @@ fn pins_hold_truncation_back_across_opens() {
     assert_eq!(aof.pins().into_iter().collect::<Vec<_>>(), [("backup".into(), 150), ("replica".into(), 100)]);
     assert!(aof.unpin("replica").unwrap() && !aof.unpin("replica").unwrap());
     assert_eq!(aof.truncate_before(200).unwrap(), 150);
-    env.plant("aof_truncate_ignores_pins");
+    plant("aof_truncate_ignores_pins");
     assert_eq!(aof.truncate_before(200).unwrap(), 200, "the planted bug must take effect");
     aof.close().unwrap();
 }
@@ -157,6 +158,7 @@ fn retention_by_bytes_ignores_unsynced_data() {
 
 #[test]
 fn retention_by_age_does_not_follow_a_clock_that_steps_back() {
+    record_marks();
     let (env, aof) = filled_over_two_hours(200);
     let bases = local_bases(&aof);
     aof.retain(Retention { age: Some(Duration::from_secs(3600)), bytes: None }).unwrap();
@@ -165,7 +167,7 @@ fn retention_by_age_does_not_follow_a_clock_that_steps_back() {
     aof.shared.retain_once().unwrap();
     let first = aof.first_id();
     assert!(first > bases[1] && first <= 200, "{first} of {bases:?}");
-    assert!(local_bases(&aof)[0] == first && env.was_reached("aof.expired"));
+    assert!(local_bases(&aof)[0] == first && was_reached("aof.expired"));
     env.set_wall(102 * HOUR + HOUR / 2);
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), first);
@@ -205,11 +207,11 @@ fn records_expire_although_the_clock_was_not_set_at_the_open() {
 fn wall_clock_only_bug_keeps_expired_records() {
     let (env, aof) = filled_over_two_hours(1);
     env.set_wall(HOUR);
-    env.plant("aof_ttl_uses_wall_only");
+    plant("aof_ttl_uses_wall_only");
     aof.retain(Retention { age: Some(Duration::from_secs(3600)), bytes: None }).unwrap();
     aof.shared.retain_once().unwrap();
     assert_eq!(aof.first_id(), 1, "the planted bug must take effect");
-    env.unplant();
+    plant("");
     aof.shared.retain_once().unwrap();
     assert!(aof.first_id() > 1);
     aof.close().unwrap();
@@ -232,10 +234,10 @@ fn fence_rejects_the_old_writer_even_after_a_crash() {
     env.lose_power();
     let aof = open(&env);
     assert!(aof.append_if(aof.next_id(), 4, b"two").is_err());
-    env.plant("aof_fence_not_persisted");
+    plant("aof_fence_not_persisted");
     drop(aof.append_if(aof.next_id(), 7, b"two").unwrap());
     drop(aof);
-    env.unplant();
+    plant("");
     env.lose_power();
     let aof = open(&env);
     assert!(aof.append_if(aof.next_id(), 6, b"three").is_ok(), "the planted bug must take effect");
@@ -267,7 +269,7 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
         kept.forget(path);
     }
 
-    let (aof, report) = Aof::open(kept.clone(), "aof", test_config()).unwrap();
+    let (aof, report) = Aof::open(kept.env(), "aof", test_config()).unwrap();
     let oldest = local_bases(&aof)[0];
     assert!(report.archive.rebuilt && oldest <= 100);
     assert_eq!(aof.first_id(), oldest, "the first ID falls back to the oldest segment");
@@ -279,7 +281,7 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
         lost.files().into_iter().filter(|path| path.extension().is_some_and(|suffix| suffix == "log")).collect();
     let first = segments.iter().find(|path| !path.starts_with(manifest)).unwrap();
     lost.forget(first);
-    let error = Aof::open(lost, "aof", test_config()).unwrap_err();
+    let error = Aof::open(lost.env(), "aof", test_config()).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains(&first.display().to_string()), "{error}");
 
     // All segments are lost, which must not start a new log.
@@ -287,7 +289,7 @@ fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
     for path in segments.iter().filter(|path| !path.starts_with(manifest)) {
         empty.forget(path);
     }
-    let error = Aof::open(empty, "aof", test_config()).unwrap_err();
+    let error = Aof::open(empty.env(), "aof", test_config()).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("refusing to create a new one"), "{error}");
 }
 
@@ -304,7 +306,7 @@ fn corruption_before_the_oldest_id_is_not_mistaken_for_a_torn_tail() {
     let segment = Path::new("aof/00000000000000000001.log");
     env.damage(segment, |bytes| bytes[4096 + 60] ^= 1);
     for _ in 0..2 {
-        let error = Aof::open(env.clone(), "aof", test_config()).unwrap_err();
+        let error = Aof::open(env.env(), "aof", test_config()).unwrap_err();
         assert!(error.is_corruption(), "{error}");
         let text = error.to_string();
         assert!(text.contains("00000000000000000001.log") && text.contains("before id 2"), "{text}");

@@ -5,7 +5,6 @@
 
 use super::super::manifest::{ManifestState, SegmentEntry, SegmentStatus};
 use super::Shared;
-use crate::env::Env;
 use crate::log::format::HEADER_BYTES;
 use crate::log::types::{Lsn, SegmentInfo};
 
@@ -46,7 +45,7 @@ fn local_entry(segment: &SegmentInfo, end_lsn: u64, next_id: u64) -> SegmentEntr
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Returns all segments, oldest first.
     pub(super) fn entries(&self) -> Vec<SegmentEntry> {
         // List the local segments first: a segment that leaves the disk meanwhile already has an entry.

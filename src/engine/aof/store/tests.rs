@@ -8,6 +8,7 @@ use crate::log::format::FrameKind;
 use crate::log::names::segment_name;
 use crate::log::test_env::TestEnv;
 use crate::log::types::LogOptions;
+use aidb_env::testing::{record_marks, was_reached};
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Wake, Waker};
@@ -16,14 +17,14 @@ use std::time::Duration;
 /// Wakes the thread that blocks on a future.
 #[derive(Default)]
 struct Parker {
-    woken: Mutex<StdEnv, bool>,
-    changed: crate::env::StdCondvar,
+    woken: Mutex<bool>,
+    changed: aidb_env::Condvar,
 }
 
 impl Wake for Parker {
     fn wake(self: Arc<Self>) {
         *self.woken.lock() = true;
-        crate::env::EnvCondvar::notify_one(&self.changed);
+        self.changed.notify_one();
     }
 }
 
@@ -38,7 +39,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
         }
         let mut woken = parker.woken.lock();
         while !std::mem::take(&mut *woken) {
-            crate::env::EnvCondvar::wait(&parker.changed, &mut woken);
+            parker.changed.wait(&mut woken);
         }
     }
 }
@@ -49,7 +50,7 @@ fn eventually(what: &str, mut done: impl FnMut() -> bool) {
         if done() {
             return;
         }
-        StdEnv.sleep(Duration::from_millis(5));
+        Env::current().sleep(Duration::from_millis(5));
     }
     panic!("{what} did not happen in a minute");
 }
@@ -60,7 +61,7 @@ fn config(strategy: FlushStrategy) -> AofConfig {
 }
 
 /// Reads all records of a closed store: ID, tag, bytes.
-fn records<E: Env>(env: &E, dir: &Path) -> Vec<(u64, u32, Vec<u8>)> {
+fn records(env: &Env, dir: &Path) -> Vec<(u64, u32, Vec<u8>)> {
     let mut records = Vec::new();
     let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
     let replayed = Log::open(env.clone(), dir, options, &mut |frame| {
@@ -77,7 +78,7 @@ fn records<E: Env>(env: &E, dir: &Path) -> Vec<(u64, u32, Vec<u8>)> {
 #[test]
 fn records_are_numbered_without_a_gap_across_opens() {
     let env = TestEnv::default();
-    let open = || Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(100))).unwrap().0;
+    let open = || Aof::open(env.env(), "aof", config(FlushStrategy::Batched(100))).unwrap().0;
     let aof = open();
     assert_eq!(aof.append(b"one").unwrap().ids(), 1..2);
     let batch = aof.append_batch(&["two", "", "four"]).unwrap();
@@ -104,14 +105,14 @@ fn records_are_numbered_without_a_gap_across_opens() {
 #[test]
 fn rejects_a_second_open_and_invalid_batch_sizes() {
     let dir = tempfile::tempdir().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
-    let second = Aof::open(StdEnv, dir.path(), AofConfig::default());
+    let (aof, _) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
+    let second = Aof::open(Env::current(), dir.path(), AofConfig::default());
     assert_eq!(*second.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(*aof.append_batch(&[b""; 0]).unwrap_err().kind(), ErrorKind::InvalidArgument);
     assert_eq!(*aof.append_batch(&vec![b""; 65_536]).unwrap_err().kind(), ErrorKind::InvalidArgument);
     aof.append_batch(&vec![b""; 65_535]).unwrap().wait().unwrap();
     aof.close().unwrap();
-    let (aof, report) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+    let (aof, report) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
     assert_eq!((report.log.torn_bytes, report.next_id), (0, 65_536));
     aof.close().unwrap();
 }
@@ -119,7 +120,7 @@ fn rejects_a_second_open_and_invalid_batch_sizes() {
 #[test]
 fn batches_of_any_size_round_trip() {
     let env = TestEnv::default();
-    let aof = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1 << 20))).unwrap().0;
+    let aof = Aof::open(env.env(), "aof", config(FlushStrategy::Batched(1 << 20))).unwrap().0;
     // Small batches are joined, and others are written in parts. Some are too large to be staged, with many small
     // parts, few large ones, or both.
     let batches: [&[usize]; 5] =
@@ -141,7 +142,7 @@ fn batches_of_any_size_round_trip() {
 #[test]
 fn batched_strategy_syncs_once_per_batch() {
     let dir = tempfile::tempdir().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path(), config(FlushStrategy::Batched(100))).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path(), config(FlushStrategy::Batched(100))).unwrap();
     for batch in 1..=20u64 {
         for _ in 0..100 {
             drop(aof.append(&[7; 64]).unwrap());
@@ -152,7 +153,7 @@ fn batched_strategy_syncs_once_per_batch() {
     for _ in 0..99 {
         drop(aof.append(&[7; 64]).unwrap());
     }
-    StdEnv.sleep(Duration::from_millis(20));
+    Env::current().sleep(Duration::from_millis(20));
     assert_eq!(aof.durable_id(), 2001, "99 records must not trigger a sync");
     let metrics = aof.shared.log.flushes().snapshot();
     assert_eq!((metrics.total_flushes, metrics.batched_flushes, metrics.records_flushed), (20, 20, 2000));
@@ -164,12 +165,12 @@ fn batched_strategy_syncs_once_per_batch() {
 #[test]
 fn periodic_syncs_after_its_time_and_not_before() {
     let env = TestEnv::default();
-    let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Periodic(10))).unwrap();
+    let (aof, _) = Aof::open(env.env(), "aof", config(FlushStrategy::Periodic(10))).unwrap();
     for round in 1..=3u64 {
         drop(aof.append(b"a").unwrap());
         drop(aof.append(b"b").unwrap());
         env.advance(9_999_999);
-        StdEnv.sleep(Duration::from_millis(30));
+        Env::current().sleep(Duration::from_millis(30));
         assert!(aof.durable_id() < 2 * round + 1, "synced before the interval elapsed");
         eventually("the periodic sync", || {
             // The delay begins when the flusher has seen the first record.
@@ -195,7 +196,7 @@ fn every_strategy_makes_all_records_durable_in_the_end() {
 
     for strategy in strategies {
         let dir = tempfile::tempdir().unwrap();
-        let (aof, _) = Aof::open(StdEnv, dir.path(), config(strategy)).unwrap();
+        let (aof, _) = Aof::open(Env::current(), dir.path(), config(strategy)).unwrap();
         let mut watch = aof.watch_durable();
         for _ in 0..1000 {
             drop(aof.append(b"record").unwrap());
@@ -221,7 +222,7 @@ fn every_strategy_makes_all_records_durable_in_the_end() {
 #[test]
 fn awaited_tickets_are_durable_without_a_runtime() {
     let dir = tempfile::tempdir().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path(), config(FlushStrategy::Batched(1 << 20))).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path(), config(FlushStrategy::Batched(1 << 20))).unwrap();
     for number in 0..50u64 {
         let tickets: Vec<_> = (0..10).map(|_| aof.append(b"x").unwrap()).collect();
         for ticket in tickets {
@@ -236,10 +237,10 @@ fn awaited_tickets_are_durable_without_a_runtime() {
     let ticket = aof.append(b"y").unwrap();
     let waiter = {
         let aof = aof.clone();
-        StdEnv.spawn("waiter", move || assert!(aof.append_sync(b"z").is_ok())).unwrap()
+        Env::current().spawn("waiter", move || assert!(aof.append_sync(b"z").is_ok())).unwrap()
     };
     assert!(block_on(watch.changed()).unwrap() > before);
-    assert!(EnvJoin::join(waiter));
+    assert!(waiter.join());
     block_on(ticket).unwrap();
     aof.close().unwrap();
 }
@@ -247,12 +248,12 @@ fn awaited_tickets_are_durable_without_a_runtime() {
 #[test]
 fn a_dropped_store_keeps_its_records_and_frees_the_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let (aof, _) = Aof::open(StdEnv, dir.path(), config(FlushStrategy::Batched(1 << 20))).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path(), config(FlushStrategy::Batched(1 << 20))).unwrap();
     aof.append(b"kept").unwrap().wait().unwrap();
     let ticket = aof.append(b"not waited for").unwrap();
     drop(aof);
     ticket.wait().unwrap();
-    let (aof, report) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+    let (aof, report) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
     assert_eq!(report.next_id, 3);
     block_on(ticket).unwrap();
     aof.close().unwrap();
@@ -262,11 +263,11 @@ fn a_dropped_store_keeps_its_records_and_frees_the_directory() {
 fn eight_threads_lose_nothing_and_leave_no_gap() {
     let dir = tempfile::tempdir().unwrap();
     let small_segments = AofConfig { segment_bytes: 64 << 10, ..config(FlushStrategy::Sync) };
-    let (aof, _) = Aof::open(StdEnv, dir.path(), small_segments).unwrap();
+    let (aof, _) = Aof::open(Env::current(), dir.path(), small_segments).unwrap();
     let threads: Vec<_> = (0..8u8)
         .map(|thread| {
             let aof = aof.clone();
-            let acknowledged = Arc::new(Mutex::<StdEnv, _>::new(Vec::new()));
+            let acknowledged = Arc::new(Mutex::new(Vec::new()));
             let list = Arc::clone(&acknowledged);
             let body = move || {
                 for round in 0..200u32 {
@@ -288,19 +289,19 @@ fn eight_threads_lose_nothing_and_leave_no_gap() {
                     list.lock().extend(ids.map(|id| (id, record.clone())));
                 }
             };
-            (StdEnv.spawn("appender", body).unwrap(), acknowledged)
+            (Env::current().spawn("appender", body).unwrap(), acknowledged)
         })
         .collect();
 
     let mut acknowledged = Vec::new();
     for (thread, list) in threads {
-        assert!(EnvJoin::join(thread));
+        assert!(thread.join());
         acknowledged.append(&mut list.lock());
     }
 
     drop(aof);
     acknowledged.sort_unstable();
-    let records: Vec<_> = records(&StdEnv, dir.path()).into_iter().map(|(id, _, bytes)| (id, bytes)).collect();
+    let records: Vec<_> = records(&Env::current(), dir.path()).into_iter().map(|(id, _, bytes)| (id, bytes)).collect();
     assert!(records.iter().zip(1..).all(|((id, _), want)| *id == want), "ids have no gap");
     assert!(acknowledged.iter().zip(1..).all(|((id, _), want)| *id == want), "IDs must be unique");
     assert_eq!(acknowledged, records);
@@ -308,16 +309,17 @@ fn eight_threads_lose_nothing_and_leave_no_gap() {
 
 #[test]
 fn full_pipeline_refuses_or_waits_and_continues() {
+    record_marks();
     let env = TestEnv::default();
     let bounded = AofConfig {
         pending_bytes_max: 64 << 10,
         pressure_timeout: Duration::from_millis(20),
         ..config(FlushStrategy::Batched(1 << 30))
     };
-    let (aof, _) = Aof::open(env.clone(), "aof", bounded).unwrap();
+    let (aof, _) = Aof::open(env.env(), "aof", bounded).unwrap();
 
     // Block the sync that starts at half the pending limit until the gate is released.
-    let gate = Arc::new(Mutex::<StdEnv, _>::new(()));
+    let gate = Arc::new(Mutex::new(()));
     let gate_guard = gate.lock();
     let hook = Arc::clone(&gate);
     env.during_sync(move || drop(hook.lock()));
@@ -332,7 +334,7 @@ fn full_pipeline_refuses_or_waits_and_continues() {
     let waiter = {
         let aof = aof.clone();
         let is_refused = Arc::clone(&is_refused);
-        StdEnv.spawn("waiter", move || {
+        Env::current().spawn("waiter", move || {
             let error = aof.append(&[1; 1000]).unwrap_err();
             is_refused.store(true, Ordering::Release);
             assert!(matches!(LogError::of(&error), Some(LogError::Backpressure { .. })), "{error}");
@@ -343,23 +345,23 @@ fn full_pipeline_refuses_or_waits_and_continues() {
         env.advance(1_000_000_000);
         is_refused.load(Ordering::Acquire)
     });
-    assert!(EnvJoin::join(waiter.unwrap()));
+    assert!(waiter.unwrap().join());
     assert_eq!(aof.shared.counters.pressure_waits.load(Ordering::Relaxed), 1);
     let waiter = {
         let aof = aof.clone();
-        StdEnv.spawn("waiter", move || drop(aof.append(&[2; 1000]).unwrap())).unwrap()
+        Env::current().spawn("waiter", move || drop(aof.append(&[2; 1000]).unwrap())).unwrap()
     };
     eventually("the wait", || aof.shared.counters.pressure_waits.load(Ordering::Relaxed) == 2);
     drop(gate_guard);
-    assert!(EnvJoin::join(waiter));
-    assert!(env.was_reached("aof.pressure"));
+    assert!(waiter.join());
+    assert!(was_reached("aof.pressure"));
     aof.close().unwrap();
 }
 
 #[test]
 fn failed_sync_reaches_the_next_caller_and_poisons() {
     let env = TestEnv::default();
-    let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(3))).unwrap();
+    let (aof, _) = Aof::open(env.env(), "aof", config(FlushStrategy::Batched(3))).unwrap();
     let mut watch = aof.watch_durable();
     env.fail_sync_in(0);
     let tickets: Vec<_> = (0..3).map(|_| aof.append(b"x").unwrap()).collect();
@@ -375,7 +377,7 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
 
     assert_eq!(aof.background_errors().len(), 1);
     assert_eq!(*aof.close().unwrap_err().kind(), ErrorKind::Poisoned);
-    let (aof, _) = Aof::open(env.clone(), "aof", AofConfig::default()).unwrap();
+    let (aof, _) = Aof::open(env.env(), "aof", AofConfig::default()).unwrap();
     aof.append_sync(b"again").unwrap();
     aof.close().unwrap();
 }
@@ -383,7 +385,7 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
 #[test]
 fn waiters_are_notified_of_a_flusher_panic() {
     let env = TestEnv::default();
-    let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1))).unwrap();
+    let (aof, _) = Aof::open(env.env(), "aof", config(FlushStrategy::Batched(1))).unwrap();
     env.during_sync(|| panic!("injected"));
     let mut watch = aof.watch_durable();
     let before = aof.durable();
@@ -396,7 +398,7 @@ fn waiters_are_notified_of_a_flusher_panic() {
 #[test]
 fn an_application_panic_closes_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || Aof::open(crate::env::StdEnv, dir.path(), AofConfig::default()).unwrap().0;
+    let open = || Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap().0;
     let worker = || {
         let aof = open();
         let _ticket = aof.append(b"half done").unwrap();
@@ -410,13 +412,13 @@ fn an_application_panic_closes_the_log() {
 fn a_segment_that_ends_early_releases_its_preallocated_space() {
     let open = |env: &TestEnv| {
         let config = AofConfig { segment_bytes: 4 << 20, ..config(FlushStrategy::Batched(100)) };
-        Aof::open(env.clone(), "log", config).unwrap().0
+        Aof::open(env.env(), "log", config).unwrap().0
     };
     let path = Path::new("log").join(segment_name(1));
     let first_segment_bytes = |env: &TestEnv| env.read(&path).len();
 
     // Once this much is unsynced, an append preallocates the whole segment.
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let log = open(&env);
     let written = [(1, 0, vec![7; 200 << 10]), (2, 0, vec![8; 200 << 10]), (3, 0, b"last".to_vec())];
     drop(log.append(&written[0].2).unwrap());

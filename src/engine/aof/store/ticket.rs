@@ -6,7 +6,6 @@
 
 use super::Shared;
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::log::notifier::WakerKey;
 use crate::log::types::{Appended, Lsn};
 use std::future::Future;
@@ -21,15 +20,15 @@ use std::task::{Context, Poll};
 /// The batch survives a power loss once [`wait`](Ticket::wait) has returned, or once the awaited ticket is ready.
 #[must_use = "wait on the ticket to make the append durable; otherwise the flush strategy decides when it is \
              synced"]
-pub struct Ticket<E: Env = StdEnv> {
-    shared: Arc<Shared<E>>,
+pub struct Ticket {
+    shared: Arc<Shared>,
     appended: Appended,
     ids_end: u64,
     key: WakerKey,
 }
 
-impl<E: Env> Ticket<E> {
-    pub(super) fn new(shared: &Arc<Shared<E>>, appended: Appended, records: u64) -> Ticket<E> {
+impl Ticket {
+    pub(super) fn new(shared: &Arc<Shared>, appended: Appended, records: u64) -> Ticket {
         Ticket { shared: Arc::clone(shared), appended, ids_end: appended.first_id + records, key: WakerKey::default() }
     }
 
@@ -68,7 +67,7 @@ impl<E: Env> Ticket<E> {
     }
 }
 
-impl<E: Env> Future for Ticket<E> {
+impl Future for Ticket {
     type Output = Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
@@ -90,7 +89,7 @@ impl<E: Env> Future for Ticket<E> {
     }
 }
 
-impl<E: Env> Drop for Ticket<E> {
+impl Drop for Ticket {
     fn drop(&mut self) {
         if self.key.is_entered() {
             self.shared.log.watch().leave(&mut self.key);
@@ -98,7 +97,7 @@ impl<E: Env> Drop for Ticket<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for Ticket<E> {
+impl std::fmt::Debug for Ticket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Ticket").field("ids", &self.ids()).field("lsn", &self.lsn()).finish_non_exhaustive()
     }

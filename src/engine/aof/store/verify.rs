@@ -14,11 +14,11 @@ use crate::aof::archive::remote::RemoteSegments;
 use crate::aof::manifest::{ManifestState, ManifestView};
 use crate::base::sorted_map::SortedSet;
 use crate::base::{ErrorKind, Result};
-use crate::env::Env;
 use crate::log::read::LocalFile;
 use crate::log::types::SegmentInfo;
 use crate::log::verify;
 use crate::log::verify::VerifyReport;
+use aidb_env::Env;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,9 +37,8 @@ fn kept(state: &ManifestState) -> Vec<(u64, u64)> {
 
 /// Verifies the archived objects in `kept`, and the frames in any that have no `local` copy. Frames are skipped
 /// entirely if `local` is `None`.
-fn inspect_archive<E: Env>(
-    env: &E,
-    remote: &RemoteSegments<E>,
+fn inspect_archive(
+    remote: &RemoteSegments,
     kept: &[(u64, u64)],
     local: Option<&SortedSet<u64>>,
     report: &mut VerifyReport,
@@ -51,8 +50,7 @@ fn inspect_archive<E: Env>(
         }
 
         let mut checked = VerifyReport::default();
-        let frames =
-            remote.open(*number).and_then(|image| verify::verify_segment(env, &*image, *end, true, &mut checked));
+        let frames = remote.open(*number).and_then(|image| verify::verify_segment(&*image, *end, true, &mut checked));
         match ignore_not_found(frames) {
             Ok(Some(())) => {}
             Ok(None) => continue,
@@ -67,24 +65,19 @@ fn inspect_archive<E: Env>(
 }
 
 /// Verifies a local segment, stopping at `written` if it is active. Returns false if it was dropped concurrently.
-fn inspect_local<E: Env>(
-    shared: &Shared<E>,
-    segment: &SegmentInfo,
-    written: u64,
-    report: &mut VerifyReport,
-) -> Result<bool> {
+fn inspect_local(shared: &Shared, segment: &SegmentInfo, written: u64, report: &mut VerifyReport) -> Result<bool> {
     let Shared { env, log, .. } = shared;
     let end = segment.end_lsn.map_or(written.max(segment.base_lsn.0), |end| end.0);
     let mut checked = VerifyReport::default();
     let open_error = match ignore_not_found(log.open_segment(segment.number)) {
         Ok(None) => return Ok(false),
         Ok(Some(reader)) => {
-            verify::verify_segment(env, &reader, end, false, &mut checked)?;
+            verify::verify_segment(&reader, end, false, &mut checked)?;
             // A failed write or sync may have lost unsynced frames.
             if !checked.is_clean() && segment.end_lsn.is_none() && log.check_synced(log.end()).is_err() {
                 let durable = log.durable().0.clamp(segment.base_lsn.0, end);
                 checked = VerifyReport { torn_bytes: end - durable, ..VerifyReport::default() };
-                verify::verify_segment(env, &reader, durable, false, &mut checked)?;
+                verify::verify_segment(&reader, durable, false, &mut checked)?;
             }
             report.merge(checked);
             return Ok(true);
@@ -95,8 +88,8 @@ fn inspect_local<E: Env>(
     // The segment header is corrupt. Checking the raw file finds the offset, but does not prevent the file from being
     // recycled.
     if open_error.is_corruption() {
-        let Some(file) = ignore_not_found(LocalFile::open(env, &segment.path))? else { return Ok(false) };
-        verify::verify_segment(env, &file, end, false, &mut checked)?;
+        let Some(file) = ignore_not_found(LocalFile::open(env, segment.path.clone()))? else { return Ok(false) };
+        verify::verify_segment(&file, end, false, &mut checked)?;
         if !log.segments().iter().any(|other| other.number == segment.number) {
             return Ok(false);
         }
@@ -109,16 +102,15 @@ fn inspect_local<E: Env>(
     Ok(true)
 }
 
-impl<E: Env> Aof<E> {
+impl Aof {
     /// Verifies every byte up to the written end, including archived objects, while appends and cursors continue. After
     /// a failed write or sync, it stops at the durable end and counts the rest as torn. Manifest commits (truncation,
     /// pins, fences, archiving) block while the manifest is being checked.
     ///
     /// # Errors
     /// Fails if reading fails. Corruption is returned in the report, not as an error.
-    #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
-        let Shared { env, log, archive, manifest, .. } = &*self.shared;
+        let Shared { log, archive, manifest, .. } = &*self.shared;
         let mut report = VerifyReport::default();
         let mut local = SortedSet::new();
         let written = log.written().0;
@@ -129,7 +121,7 @@ impl<E: Env> Aof<E> {
         }
 
         if let Some(remote) = archive.remote() {
-            inspect_archive(env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
+            inspect_archive(&remote, &manifest.with(kept), Some(&local), &mut report)?;
         }
         report.merge(manifest.verify()?);
         Ok(report)
@@ -143,19 +135,18 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
-    pub fn verify_read_only(env: E, dir: impl AsRef<Path>, config: &AofConfig) -> Result<VerifyReport> {
+    pub fn verify_read_only(env: Env, dir: impl AsRef<Path>, config: &AofConfig) -> Result<VerifyReport> {
         Self::verify_dir(env, dir.as_ref(), config)
     }
 
-    #[inline(never)]
-    fn verify_dir(env: E, dir: &Path, config: &AofConfig) -> Result<VerifyReport> {
+    fn verify_dir(env: Env, dir: &Path, config: &AofConfig) -> Result<VerifyReport> {
         let (mut report, local) = verify::inspect_store(&env, dir)?;
         let manifest = match ManifestView::open(env.clone(), dir) {
             Ok(manifest) => Arc::new(manifest),
             Err(error) => return report_manifest_error(error, dir, report),
         };
-        if let Some(remote) = archiving::remote(&env, config, manifest.clone()) {
-            inspect_archive(&env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
+        if let Some(remote) = archiving::remote(config, manifest.clone()) {
+            inspect_archive(&remote, &manifest.with(kept), Some(&local), &mut report)?;
         }
         Ok(report)
     }
@@ -171,13 +162,12 @@ fn report_manifest_error(error: crate::Error, dir: &Path, mut report: VerifyRepo
     Ok(report)
 }
 
-impl<E: Env> AofReader<E> {
+impl AofReader {
     /// Verifies every byte in the store's directory, and its archived objects if an archive is configured. If the
     /// manifest is corrupt, the last known objects are checked.
     ///
     /// # Errors
     /// Fails if reading fails. Corruption is returned in the report, not as an error.
-    #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let env = &self.view.env;
         let manifest = &self.view.manifest;
@@ -191,7 +181,7 @@ impl<E: Env> AofReader<E> {
             report = report_manifest_error(error, dir, report)?;
         }
         if let Some(remote) = self.view.remote.as_deref() {
-            inspect_archive(env, remote, &manifest.with(kept), local, &mut report)?;
+            inspect_archive(remote, &manifest.with(kept), local, &mut report)?;
         }
         Ok(report)
     }

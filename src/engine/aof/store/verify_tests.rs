@@ -43,8 +43,8 @@ fn config(storage: &Arc<TestStorage>, segment_bytes: u64, encoding: &Encoding) -
     }
 }
 
-fn open(env: &TestEnv, config: &AofConfig) -> Aof<TestEnv> {
-    Aof::open(env.clone(), DIR, config.clone()).unwrap().0
+fn open(env: &TestEnv, config: &AofConfig) -> Aof {
+    Aof::open(env.env(), DIR, config.clone()).unwrap().0
 }
 
 /// Returns a slightly compressible record.
@@ -56,7 +56,7 @@ fn record(id: u64) -> Vec<u8> {
     record
 }
 
-fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
+fn fill(aof: &Aof, ids: std::ops::Range<u64>) {
     for id in ids {
         drop(aof.append(&record(id)).unwrap());
     }
@@ -65,14 +65,14 @@ fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
     aof.shared.log.mark().unwrap();
 }
 
-fn archive(aof: &Aof<TestEnv>) {
+fn archive(aof: &Aof) {
     aof.shared.archive_once();
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
 }
 
 /// Runs retention and archiving until `has_happened` returns true. One round may not be enough, because the background
 /// thread seals segments concurrently.
-fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> bool) {
+fn run_rounds_until(aof: &Aof, event: &str, has_happened: impl Fn() -> bool) {
     super::archive_tests::eventually(event, || {
         aof.shared.retain_once().unwrap();
         archive(aof);
@@ -81,7 +81,7 @@ fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> 
 }
 
 /// Reads everything. Returns the first ID and the one after the last.
-fn read_id_range(cursor: crate::aof::Cursor<TestEnv>) -> (u64, u64) {
+fn read_id_range(cursor: crate::aof::Cursor) -> (u64, u64) {
     let mut ids: Option<(u64, u64)> = None;
     for read in cursor {
         let read = read.unwrap();
@@ -121,12 +121,12 @@ fn each_changed_byte_is_reported_exactly() {
         let aof = open(&env, &config);
         fill(&aof, 1..segment_bytes / 1000 * 3);
         archive(&aof);
-        let reader = Aof::open_read_only(env.clone(), DIR, config.clone()).unwrap();
+        let reader = Aof::open_read_only(env.env(), DIR, config.clone()).unwrap();
         let assert_reported = |what: &str, at: u64, file: &Path| {
             let result = match at % 3 {
                 0 => aof.verify(),
                 1 => reader.verify(),
-                _ => Aof::verify_read_only(env.clone(), DIR, &config),
+                _ => Aof::verify_read_only(env.env(), DIR, &config),
             };
             let faults = result.unwrap().faults;
             let locations: Vec<_> =
@@ -209,7 +209,7 @@ fn verify_reports_nothing_during_concurrent_commits_and_appends() {
     let config = config(&storage, 16 << 10, &encodings()[3]);
     let aof = open(&env, &config);
     fill(&aof, 1..100);
-    let reader = Aof::open_read_only(env.clone(), DIR, config).unwrap();
+    let reader = Aof::open_read_only(env.env(), DIR, config).unwrap();
     let writer = aof.clone();
     let done = Arc::new(AtomicBool::new(false));
     let is_done = done.clone();
@@ -286,7 +286,7 @@ fn all_features_work_together() {
             env.forget(path);
         }
 
-        let (aof, report) = Aof::open(env.clone(), DIR, config.clone()).unwrap();
+        let (aof, report) = Aof::open(env.env(), DIR, config.clone()).unwrap();
         assert!(report.archive.rebuilt);
         let rebuilt_entries = aof.segments();
         for entry in entries.iter().filter(|entry| entry.status == SegmentStatus::LocalDeleted) {
@@ -300,12 +300,12 @@ fn all_features_work_together() {
         // The manifest had the exact first ID, so without it the log begins with the whole segment.
         let first = rebuilt_entries[0].base_id;
         assert_eq!(read_id_range(aof.cursor(CursorStart::First).unwrap()), (first, 600));
-        let checks = [aof.verify(), Aof::verify_read_only(env.clone(), DIR, &config)];
+        let checks = [aof.verify(), Aof::verify_read_only(env.env(), DIR, &config)];
         for report in checks.map(|report| report.unwrap()) {
             assert!(report.is_clean() && report.records == 600 - first && report.objects >= archived, "{report:?}");
         }
 
-        let reader = Aof::open_read_only(env.clone(), DIR, config.clone()).unwrap();
+        let reader = Aof::open_read_only(env.env(), DIR, config.clone()).unwrap();
         assert_eq!(read_id_range(reader.cursor(CursorStart::First).unwrap()), (first, 600));
         aof.close().unwrap();
         if encoding.1.is_some() {

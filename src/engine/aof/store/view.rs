@@ -9,44 +9,45 @@ use super::{AofConfig, archiving};
 use crate::aof::archive::remote::{self, RemoteSegments};
 use crate::aof::manifest::ManifestView;
 use crate::base::Result;
-use crate::env::{Disk, Env, hold_if_present};
+use crate::base::file_check::hold_if_present;
 use crate::log::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::names::segment_name;
 use crate::log::read::{ReadAt, SegmentReader};
 use crate::log::types::Lsn;
 use crate::log::view::ReadOnlyChain;
+use aidb_env::Env;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A read-only view of a store.
-pub(super) struct StoreView<E: Env> {
-    pub(super) env: E,
-    pub(super) local: Arc<ReadOnlyChain<E>>,
-    pub(super) manifest: Arc<ManifestView<E>>,
-    pub(super) remote: Option<Arc<RemoteSegments<E>>>,
-    joined: TieredChain<E>,
+pub(super) struct StoreView {
+    pub(super) env: Env,
+    pub(super) local: Arc<ReadOnlyChain>,
+    pub(super) manifest: Arc<ManifestView>,
+    pub(super) remote: Option<Arc<RemoteSegments>>,
+    joined: TieredChain,
 }
 
-impl<E: Env> StoreView<E> {
+impl StoreView {
     /// Opens a view of the store in `dir`.
     ///
     /// # Errors
     /// Same as [`ReadOnlyChain::open`] and [`ManifestView::open`].
-    pub(super) fn open(env: E, dir: &Path, config: &AofConfig) -> Result<Arc<StoreView<E>>> {
+    pub(super) fn open(env: Env, dir: &Path, config: &AofConfig) -> Result<Arc<StoreView>> {
         let dir = &env.disk().absolute(dir);
         let env = hold_if_present(&env, dir)?;
         let mut local = ReadOnlyChain::open(env.clone(), dir, config.encryption.clone())?;
         local.include_corrupt_tail()?;
         let local = Arc::new(local);
         let manifest = Arc::new(ManifestView::open(env.clone(), dir)?);
-        let remote = archiving::remote(&env, config, manifest.clone());
-        let joined = remote::joined(env.clone(), local.clone(), manifest.clone(), remote.clone());
+        let remote = archiving::remote(config, manifest.clone());
+        let joined = remote::joined(local.clone(), manifest.clone(), remote.clone());
         Ok(Arc::new(StoreView { env, local, manifest, remote, joined }))
     }
 }
 
-impl<E: Env> SegmentChain<E> for StoreView<E> {
+impl SegmentChain for StoreView {
     fn first(&self) -> Result<LogStart> {
         self.joined.first()
     }
@@ -61,11 +62,11 @@ impl<E: Env> SegmentChain<E> for StoreView<E> {
         self.joined.locate(at)
     }
 
-    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
+    fn open(&self, segment: &SegmentMeta) -> Result<Arc<SegmentReader>> {
         self.joined.open(segment)
     }
 
-    fn is_current(&self, reader: &SegmentReader<E>) -> Result<bool> {
+    fn is_current(&self, reader: &SegmentReader) -> Result<bool> {
         let number = reader.header().segment_no;
         if reader.name() == self.local.dir().join(segment_name(number)) {
             return self.local.is_current(reader);
@@ -87,7 +88,7 @@ impl<E: Env> SegmentChain<E> for StoreView<E> {
     }
 }
 
-impl<E: Env> std::fmt::Debug for StoreView<E> {
+impl std::fmt::Debug for StoreView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.local.fmt(f)
     }

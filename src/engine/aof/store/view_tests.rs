@@ -24,15 +24,15 @@ fn config(storage: Option<&Arc<TestStorage>>) -> AofConfig {
     }
 }
 
-fn open(env: &TestEnv, storage: Option<&Arc<TestStorage>>) -> Aof<TestEnv> {
-    Aof::open(env.clone(), DIR, config(storage)).unwrap().0
+fn open(env: &TestEnv, storage: Option<&Arc<TestStorage>>) -> Aof {
+    Aof::open(env.env(), DIR, config(storage)).unwrap().0
 }
 
-fn reader(env: &TestEnv, storage: Option<&Arc<TestStorage>>) -> AofReader<TestEnv> {
-    Aof::open_read_only(env.clone(), DIR, config(storage)).unwrap()
+fn reader(env: &TestEnv, storage: Option<&Arc<TestStorage>>) -> AofReader {
+    Aof::open_read_only(env.env(), DIR, config(storage)).unwrap()
 }
 
-fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
+fn fill(aof: &Aof, ids: std::ops::Range<u64>) {
     for id in ids {
         drop(aof.append(format!("{id:01000}").as_bytes()).unwrap());
     }
@@ -42,7 +42,7 @@ fn fill(aof: &Aof<TestEnv>, ids: std::ops::Range<u64>) {
 }
 
 /// Reads everything, checks the bytes and returns the IDs.
-fn read_ids(reader: &AofReader<TestEnv>) -> Vec<u64> {
+fn read_ids(reader: &AofReader) -> Vec<u64> {
     let records = reader.cursor(CursorStart::First).unwrap().map(|record| record.unwrap());
     records
         .map(|record| {
@@ -53,7 +53,7 @@ fn read_ids(reader: &AofReader<TestEnv>) -> Vec<u64> {
 }
 
 /// Archives all due segments, and drops their local files where possible.
-fn archive(aof: &Aof<TestEnv>) -> usize {
+fn archive(aof: &Aof) -> usize {
     aof.shared.archive_once();
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
     let evicted =
@@ -151,7 +151,7 @@ fn reader_distinguishes_deleted_objects_from_lost_ones() {
         assert_eq!(cursor.next_ref().unwrap().unwrap().id, 1);
     }
 
-    let read_all = |cursor: &mut super::super::Cursor<TestEnv>| loop {
+    let read_all = |cursor: &mut super::super::Cursor| loop {
         match cursor.next_ref() {
             Some(Ok(record)) => assert!(record.id < 501),
             Some(Err(error)) => return Some(error),
@@ -219,7 +219,7 @@ fn object_and_manifest_corruption_is_reported() {
         env.damage(path, |bytes| bytes[at] ^= 0x10);
         let report = reader.verify().unwrap();
         assert_eq!(locations(&report), [(path.as_path(), at as u64)], "{report:?}");
-        let opened = Aof::open_read_only(env.clone(), DIR, config(Some(&storage))).unwrap_err();
+        let opened = Aof::open_read_only(env.env(), DIR, config(Some(&storage))).unwrap_err();
         assert!(opened.is_corruption() && opened.to_string().contains(&path.display().to_string()), "{opened}");
         env.damage(path, |bytes| bytes[at] ^= 0x10);
     }
@@ -233,8 +233,8 @@ fn writer_and_view_follow_their_directory_until_it_is_deleted() {
     let root = tempfile::tempdir().unwrap();
     let [dir, aside] = ["log", "aside"].map(|name| root.path().join(name));
     let config = AofConfig { segment_bytes: 8 << 10, preallocate: false, ..AofConfig::default() };
-    let (log, _) = Aof::open(StdEnv, &dir, config.clone()).unwrap();
-    let view = Aof::open_read_only(StdEnv, &dir, config.clone()).unwrap();
+    let (log, _) = Aof::open(Env::current(), &dir, config.clone()).unwrap();
+    let view = Aof::open_read_only(Env::current(), &dir, config.clone()).unwrap();
 
     std::fs::rename(&dir, &aside).unwrap();
     std::fs::create_dir(&dir).unwrap();
@@ -245,7 +245,7 @@ fn writer_and_view_follow_their_directory_until_it_is_deleted() {
     assert_eq!(view.cursor(CursorStart::First).unwrap().map(Result::unwrap).count(), 20);
     assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
 
-    let (log, _) = Aof::open(StdEnv, &aside, config).unwrap();
+    let (log, _) = Aof::open(Env::current(), &aside, config).unwrap();
     assert_eq!(log.next_id(), 21);
     std::fs::remove_dir_all(&aside).unwrap();
     assert!(log.append_sync(b"lost").unwrap_err().is_deleted());

@@ -10,6 +10,7 @@ use crate::log::salvage::salvage;
 use crate::log::test_env::TestEnv;
 use crate::log::verify::verify;
 use crate::log::{Append, Appended, FrameKind, Log, LogOptions};
+use aidb_env::testing::{plant, record_marks, was_reached};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,10 +23,10 @@ fn path(number: u64) -> PathBuf {
 }
 
 /// Opens the log and returns the payloads.
-fn open(env: &TestEnv, layout: Layout) -> crate::Result<(Log<TestEnv>, Vec<Vec<u8>>)> {
+fn open(env: &TestEnv, layout: Layout) -> crate::Result<(Log, Vec<Vec<u8>>)> {
     let options = LogOptions { segment_bytes: 8192, joined_bytes: 600, ..LogOptions::default() };
     let mut payloads = Vec::new();
-    let (log, _) = Log::open_with_layout(env.clone(), Path::new(DIR), options, layout, &mut |frame| {
+    let (log, _) = Log::open_with_layout(env.env(), Path::new(DIR), options, layout, &mut |frame| {
         payloads.push(frame.payload.to_vec());
         Ok(())
     })?;
@@ -37,7 +38,7 @@ fn record(id: u64, count: u16, len: usize) -> Vec<u8> {
 }
 
 /// Writes a record to the OS.
-fn write(log: &Log<TestEnv>, id: u64, count: u16, len: usize) -> Appended {
+fn write(log: &Log, id: u64, count: u16, len: usize) -> Appended {
     let parts: &[&[u8]] = &[&record(id, count, len)];
     log.append_through(&Append { kind: FrameKind::Data, count, first_id: Some(id), tag: 0, parts }).unwrap()
 }
@@ -154,7 +155,7 @@ struct Sample {
 impl Sample {
     /// Writes the same appends and syncs in either layout. Those with 16 records need a full header.
     fn new(layout: Layout) -> Sample {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let (log, _) = open(&env, layout).unwrap();
         let mut id = 1;
         for (at, len) in [5, 119, 8, 300, 1, 40, 200, 16, 119, 3, 64, 7].into_iter().enumerate() {
@@ -219,12 +220,12 @@ impl Sample {
     }
 
     fn verdict(&self, damaged: Vec<u8>) -> Verdict {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         env.put(&path(1), damaged);
         let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
         let index = |offset: u64| self.frames.partition_point(|(start, _)| (*start as u64) < offset);
         let mut end = 0;
-        let opened = Log::open(env, Path::new(DIR), options, &mut |frame| {
+        let opened = Log::open(env.env(), Path::new(DIR), options, &mut |frame| {
             end = frame.end.0;
             Ok(())
         });
@@ -298,7 +299,7 @@ fn verify_locates_and_salvage_skips_a_changed_byte() {
         let mut bytes = sample.bytes.clone();
         bytes[offset] ^= (offset as u8).wrapping_mul(37) | 1;
         let conditions = sample.conditions(&bytes);
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         env.put(&path(1), bytes);
 
         let faults = verify(&env, Path::new(DIR), false).unwrap().faults;
@@ -320,10 +321,8 @@ fn verify_locates_and_salvage_skips_a_changed_byte() {
 /// Writes across several rolls, crashes after each number of records, and reopens in each layout in turn.
 fn check_process_crashes(bug: Option<&'static str>) -> bool {
     (1..40).all(|count| {
-        let env = TestEnv::below();
-        if let Some(bug) = bug {
-            env.plant(bug);
-        }
+        let env = TestEnv::default();
+        plant(bug.unwrap_or_default());
 
         let mut written = Vec::new();
         for layout in [Layout::Compact, Layout::Full, Layout::Compact, Layout::Compact, Layout::Full] {
@@ -355,13 +354,14 @@ fn records_survive_rolls_crashes_and_changes_of_layout() {
 
 #[test]
 fn frames_that_may_be_carried_in_an_older_segment_are_full() {
-    let env = TestEnv::below();
+    record_marks();
+    let env = TestEnv::default();
     let (log, _) = open(&env, Layout::Full).unwrap();
     log.enable_compact_frames();
     for id in 1..=14 {
         write(&log, id, 1, 300);
     }
-    assert!(env.was_reached("aof.carried") && !log.has_compact_segments());
+    assert!(was_reached("aof.carried") && !log.has_compact_segments());
 
     drop(log);
     assert_eq!(open(&env, Layout::Full).unwrap().1, (1..=14).map(|id| record(id, 1, 300)).collect::<Vec<_>>());
@@ -369,7 +369,7 @@ fn frames_that_may_be_carried_in_an_older_segment_are_full() {
 
 #[test]
 fn a_full_frame_records_the_time_once_a_second() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     env.set_wall(10_000_000);
     let (log, _) = open(&env, Layout::Compact).unwrap();
     let written = [10_999_999, 11_000_000, 11_500_000].map(|wall| {
@@ -390,7 +390,7 @@ fn a_full_frame_records_the_time_once_a_second() {
 
 #[test]
 fn compact_frames_after_a_later_full_frame_pass_verification() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let (log, _) = open(&env, Layout::Compact).unwrap();
     for (id, wall) in [(1, 11_000_000), (2, 11_000_001), (3, 13_000_000), (4, 13_000_001)] {
         env.set_wall(wall);

@@ -13,9 +13,9 @@
 
 use crate::base::coding::{Decoder, put_u32};
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::log::KeyRing;
 use crate::log::crypt::{KeyScope, Purpose, current_key, find_key};
+use aidb_env::Env;
 use std::path::Path;
 
 const MAGIC: &[u8] = b"AIDBSEAL";
@@ -26,7 +26,7 @@ fn scope(key_id: u32, salt: [u8; 16]) -> KeyScope {
 }
 
 /// Encrypts `contents` with the current key, or returns them unchanged if there is none.
-pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> Vec<u8> {
+pub fn seal(env: &Env, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> Vec<u8> {
     let Some(keys) = keys else { return contents };
     let scope = scope(keys.current(), crate::log::random_bytes(env));
     let Some(key) = current_key(keys, &scope) else { return contents };
@@ -56,18 +56,20 @@ pub fn unseal(keys: Option<&KeyRing>, path: &Path, bytes: &[u8]) -> Result<Vec<u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     #[test]
     fn unsealing_requires_the_key() {
         let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
         let path = Path::new("USERS");
-        let sealed = seal(&StdEnv, Some(&keys), b"user bookkeeper".to_vec());
+        let sealed = seal(&Env::current(), Some(&keys), b"user bookkeeper".to_vec());
         assert!(!sealed.windows(4).any(|window| window == b"book"));
         assert_eq!(unseal(Some(&keys), path, &sealed).unwrap(), b"user bookkeeper");
         assert!(unseal(None, path, &sealed).is_err());
         assert!((MAGIC.len()..sealed.len()).all(|len| unseal(Some(&keys), path, &sealed[..len]).is_err()));
         let retired = KeyRing::new(0, [(1, [7; 32])]).unwrap();
-        assert_eq!(unseal(Some(&keys), path, &seal(&StdEnv, Some(&retired), b"clear".to_vec())).unwrap(), b"clear");
+        assert_eq!(
+            unseal(Some(&keys), path, &seal(&Env::current(), Some(&retired), b"clear".to_vec())).unwrap(),
+            b"clear"
+        );
     }
 }

@@ -3,29 +3,28 @@
 
 use super::State;
 use super::image::ImageDisk;
-use crate::env::{DirEntry, Disk, DiskFile, OpenMode, StdDirLock, StdDisk, SyncKind, new_dir_in_memory};
+use aidb_env::{DirEntry, DirLock, Disk, DiskFile, Env, File, OpenMode, SyncKind, new_dir_in_memory};
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-#[derive(Clone, Default)]
-pub struct TestDisk {
+#[derive(Clone)]
+pub(super) struct TestDisk {
     pub(super) state: Arc<Mutex<State>>,
     pub(super) files: Files,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) enum Files {
-    #[default]
     Images,
     System,
     /// The in-memory root directory, and the lock that keeps its files alive.
-    Memory(Arc<(PathBuf, StdDirLock)>),
+    Memory(Arc<(PathBuf, DirLock)>),
 }
 
-pub struct TestFile {
-    file: Box<dyn DiskFile>,
+struct TestFile {
+    file: File,
     #[cfg(test)]
     path: Arc<Path>,
     disk: TestDisk,
@@ -34,17 +33,25 @@ pub struct TestFile {
 impl Files {
     pub(super) fn in_memory() -> Files {
         let root = new_dir_in_memory();
-        let lock = StdDisk.create_dir_all(&root).and_then(|()| StdDisk.lock_dir(&root)).expect("a new directory");
+        let lock = Env::os()
+            .disk()
+            .create_dir_all(&root)
+            .and_then(|()| Env::os().disk().lock_dir(&root))
+            .expect("a new directory");
         Files::Memory(Arc::new((root, lock)))
     }
 }
 
 impl TestDisk {
+    pub(super) fn uses_real_time(&self) -> bool {
+        !matches!(self.files, Files::Images)
+    }
+
     fn images(&self) -> ImageDisk {
         ImageDisk(Arc::clone(&self.state))
     }
 
-    /// Maps a test path to the path to pass to [`StdDisk`].
+    /// Maps a test path to the path to pass to the real disk.
     fn resolve(&self, path: &Path) -> PathBuf {
         match &self.files {
             Files::Memory(root) => root.0.join(path.strip_prefix("/").unwrap_or(path)),
@@ -54,48 +61,45 @@ impl TestDisk {
 }
 
 impl Disk for TestDisk {
-    type File = TestFile;
-    type DirLock = Option<StdDirLock>;
-
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<TestFile> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
         self.state.lock().reads += 1;
-        let file: Box<dyn DiskFile> = match self.files {
-            Files::Images => Box::new(self.images().open(path, mode)?),
-            _ => Box::new(StdDisk.open(&self.resolve(path), mode)?),
+        let file = match self.files {
+            Files::Images => self.images().open(path, mode)?,
+            _ => Env::os().disk().open(&self.resolve(path), mode)?,
         };
-        Ok(TestFile {
+        Ok(Box::new(TestFile {
             file,
             #[cfg(test)]
             path: path.into(),
             disk: self.clone(),
-        })
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().rename(from, to),
-            _ => StdDisk.rename(&self.resolve(from), &self.resolve(to)),
+            _ => Env::os().disk().rename(&self.resolve(from), &self.resolve(to)),
         }
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().link(from, to),
-            _ => StdDisk.link(&self.resolve(from), &self.resolve(to)),
+            _ => Env::os().disk().link(&self.resolve(from), &self.resolve(to)),
         }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().remove(path),
-            _ => StdDisk.remove(&self.resolve(path)),
+            _ => Env::os().disk().remove(&self.resolve(path)),
         }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let entries = match self.files {
             Files::Images => self.images().list(dir)?,
-            _ => StdDisk.list(&self.resolve(dir))?,
+            _ => Env::os().disk().list(&self.resolve(dir))?,
         };
         self.state.lock().reads += entries.len() as u64;
         Ok(entries)
@@ -104,7 +108,7 @@ impl Disk for TestDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         match self.files {
             Files::Images => self.images().create_dir_all(dir),
-            _ => StdDisk.create_dir_all(&self.resolve(dir)),
+            _ => Env::os().disk().create_dir_all(&self.resolve(dir)),
         }
     }
 
@@ -116,14 +120,14 @@ impl Disk for TestDisk {
     }
 
     /// In-memory directories are not locked, because unlocking would delete files that the test wants to reopen.
-    fn lock_dir(&self, dir: &Path) -> io::Result<Option<StdDirLock>> {
-        if matches!(self.files, Files::System) { StdDisk.lock_dir(dir).map(Some) } else { Ok(None) }
+    fn lock_dir(&self, dir: &Path) -> io::Result<DirLock> {
+        if matches!(self.files, Files::System) { Env::os().disk().lock_dir(dir) } else { Ok(Box::new(())) }
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
         match self.files {
             Files::Images => self.images().free_space(dir),
-            Files::System => StdDisk.free_space(dir),
+            Files::System => Env::os().disk().free_space(dir),
             Files::Memory(_) => Ok(1 << 40),
         }
     }

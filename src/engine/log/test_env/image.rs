@@ -1,7 +1,7 @@
 //! [`ImageDisk`]: files in memory with cached and durable content, which can run out of space and lose power.
 
 use super::State;
-use crate::env::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
+use aidb_env::{DirEntry, DirLock, Disk, DiskFile, File, OpenMode, SyncKind};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Range;
@@ -50,10 +50,7 @@ impl ImageDisk {
 }
 
 impl Disk for ImageDisk {
-    type File = ImageFile;
-    type DirLock = ();
-
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<ImageFile> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
         self.take_descriptor()?;
         if mode == OpenMode::CreateNew {
             self.count_operation()?;
@@ -70,7 +67,7 @@ impl Disk for ImageDisk {
             }
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
         };
-        Ok(ImageFile { node, disk: self.clone() })
+        Ok(Box::new(ImageFile { node, disk: self.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -141,8 +138,8 @@ impl Disk for ImageDisk {
         Ok(())
     }
 
-    fn lock_dir(&self, _: &Path) -> io::Result<()> {
-        Ok(())
+    fn lock_dir(&self, _: &Path) -> io::Result<DirLock> {
+        Ok(Box::new(()))
     }
 
     fn free_space(&self, _: &Path) -> io::Result<u64> {

@@ -2,6 +2,7 @@
 //! rejected, but the handle stays usable.
 
 use super::*;
+use aidb_env::testing::{record_marks, was_reached};
 
 /// Which append path to use.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +13,7 @@ enum AppendMode {
 }
 
 /// Appends records of various sizes, and returns them split into accepted and rejected.
-fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+fn workload(log: &Log, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let mut accepted = Vec::new();
     let mut rejected = Vec::new();
     for number in 1..=40u8 {
@@ -47,6 +48,7 @@ fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>)
 
 #[test]
 fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
+    record_marks();
     let mut stalled = false;
     let mut rolled_back = false;
     for (index, buffer_bytes) in [(false, 0), (false, 4000), (true, 4000)] {
@@ -68,8 +70,8 @@ fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
                 env.lose_power();
                 let (_, found, _) = open_with(&env, options.clone()).unwrap();
                 assert!(found == accepted, "{context}: {} found, {} taken", found.len(), accepted.len());
-                stalled |= env.was_reached("aof.held_up");
-                rolled_back |= env.was_reached("aof.taken_back");
+                stalled |= was_reached("aof.held_up");
+                rolled_back |= was_reached("aof.taken_back");
                 if past_last_write {
                     break 'all;
                 }
@@ -83,6 +85,7 @@ fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
 fn recovery_never_continues_a_segment_that_its_copy_has_replaced() {
     let mut failures = 0;
     for operation in 1..20 {
+        record_marks();
         let env = TestEnv::default();
         append_synced(&open(&env).unwrap().0, &payloads(1, 100));
 
@@ -98,7 +101,7 @@ fn recovery_never_continues_a_segment_that_its_copy_has_replaced() {
             }
             Err(error) => {
                 assert_eq!(*error.kind(), ErrorKind::NoSpace, "{error}");
-                failures += u32::from(env.was_reached("aof.full_disk_open"));
+                failures += u32::from(was_reached("aof.full_disk_open"));
             }
         }
         env.fill_dir_sync_at(0);
@@ -150,7 +153,7 @@ fn a_forked_child_must_reopen_and_the_parent_continues() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, b"before").unwrap();
-    env.fork(1);
+    aidb_env::testing::set_limits(&[("env.forks", u64::MAX)]);
     for rejected in
         [append(&log, b"child").map(drop), log.sync_to(end), log.write_out(), log.seal().map(drop), log.mark()]
     {
@@ -159,7 +162,7 @@ fn a_forked_child_must_reopen_and_the_parent_continues() {
     }
 
     assert!(log.has_stopped());
-    env.fork(0);
+    aidb_env::testing::set_limits(&[]);
     append_synced(&log, &[b"after".to_vec()]);
     env.lose_power();
     assert_eq!(recover(&env), [b"before".to_vec(), b"after".to_vec()]);

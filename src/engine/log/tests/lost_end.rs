@@ -4,6 +4,7 @@ use super::*;
 use crate::log::salvage::salvage;
 use crate::log::verify::verify;
 use crate::log::view::ReadOnlyChain;
+use aidb_env::testing::plant;
 
 /// Writes a log of several segments, which is closed or left as after a crash. Returns the number of the last one.
 fn write(env: &TestEnv, closes: bool) -> u64 {
@@ -19,7 +20,7 @@ fn write(env: &TestEnv, closes: bool) -> u64 {
 #[track_caller]
 fn assert_reported(env: &TestEnv, number: u64) {
     let dir = Path::new(DIR);
-    let viewed = ReadOnlyChain::open(env.clone(), dir, None).and_then(|view| view.check_tail());
+    let viewed = ReadOnlyChain::open(env.env(), dir, None).and_then(|view| view.check_tail());
     assert_eq!(corruption_location(viewed.unwrap_err()).0, path(number));
     assert!(verify(env, dir, false).unwrap().faults.iter().any(|fault| fault.file == path(number)));
     assert!(salvage(env, dir, None, &mut |_| Ok(())).unwrap().iter().any(|gap| gap.file == path(number)));
@@ -66,7 +67,7 @@ fn deleting_the_marker_accepts_the_loss() {
 fn planted_bugs_hide_a_missing_segment() {
     for bug in ["aof_end_marker_ignored", "aof_end_marker_not_advanced"] {
         let env = TestEnv::default();
-        env.plant(bug);
+        plant(bug);
         env.forget(&path(write(&env, true)));
         assert!(recover(&env).len() < 10, "{bug}");
     }

@@ -1,7 +1,6 @@
 //! When a thread panics, the threads that wait for it get an error.
 
 use super::*;
-use crate::env::EnvJoin;
 
 #[test]
 fn waiters_are_notified_when_a_sync_panics() {
@@ -12,12 +11,12 @@ fn waiters_are_notified_when_a_sync_panics() {
     let other = log.clone();
     env.during_sync(move || {
         let end = append(&other, &[2; 100]).unwrap();
-        sender.send(StdEnv.spawn("waits", move || assert!(other.sync_to(end).is_err())).unwrap()).unwrap();
+        sender.send(Env::current().spawn("waits", move || assert!(other.sync_to(end).is_err())).unwrap()).unwrap();
         panic!("injected");
     });
     let synced = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| log.sync_to(end)));
     assert!(synced.is_err());
-    assert!(EnvJoin::join(receiver.recv().unwrap()), "the waiter must get an error");
+    assert!(receiver.recv().unwrap().join(), "the waiter must get an error");
     let text = log.sync_to(end).unwrap_err().to_string();
     assert!(text.contains("group commit leader has panicked") && text.contains("injected"), "{text}");
 }

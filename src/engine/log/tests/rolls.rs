@@ -1,9 +1,10 @@
 //! Frames written while a roll is in progress.
 
 use super::*;
+use aidb_env::testing::{plant, record_marks, was_reached};
 
 /// Seals the log's segment and writes the `late` payloads while it is being synced.
-fn seal_with(env: &TestEnv, log: &Log<TestEnv>, late: Vec<Vec<u8>>) -> Result<Lsn> {
+fn seal_with(env: &TestEnv, log: &Log, late: Vec<Vec<u8>>) -> Result<Lsn> {
     // Prepare a spare so that the hook fires on the old segment's sync.
     log.prepare_spare().unwrap();
     let other = log.clone();
@@ -25,20 +26,21 @@ fn writes_during_a_roll_survive_a_process_crash() {
         // Fail the roll before the next segment is renamed.
         env.fail_sync_in(1);
         assert_eq!(seal_with(env, &log, all[1..].to_vec()).unwrap_err().kind(), &ErrorKind::Io);
-        env.unplant();
+        plant("");
         recover(env) == all
     });
 }
 
 #[test]
 fn writes_during_a_roll_land_in_the_next_segment() {
+    record_marks();
     let env = TestEnv::default();
     let options = LogOptions { index: true, ..options() };
     let (log, ..) = open_with(&env, options.clone()).unwrap();
     let all = payloads(6, 100);
     append(&log, &all[0]).unwrap();
     let base = seal_with(&env, &log, all[1..4].to_vec()).unwrap();
-    assert!(env.was_reached("aof.carried"));
+    assert!(was_reached("aof.carried"));
     assert_eq!(log.written(), log.end());
     assert_eq!(log.end().0 - base.0, 3 * 144);
     for payload in &all[4..] {

@@ -9,7 +9,7 @@
 //! | the remainder, at least 1/16 | the block cache |
 
 use super::options::Options;
-use crate::env::{Env, memory_limit};
+use aidb_env::{Env, memory_limit};
 
 /// Minimum memory budget, enough for up to three flush and compaction threads.
 pub const MEMORY_BYTES_MIN: usize = 4 << 20;
@@ -106,7 +106,7 @@ impl Options {
     /// limit. The budget is a third of the usable memory, because such a job may open two engines.
     #[doc(hidden)]
     #[must_use]
-    pub fn within_container<E: Env>(self, env: &E) -> Options {
+    pub fn within_container(self, env: &Env) -> Options {
         let Some(limit) = memory_limit::container_bytes(env) else { return self };
         let share = (limit.saturating_sub(OFFLINE_OVERHEAD_BYTES) / 3).max(Budget::bytes_min(&self));
         let share = usize::try_from(share).unwrap_or(usize::MAX);

@@ -20,7 +20,7 @@ pub enum Verdict {
 /// Inspects values during compaction, and keeps, removes or changes them.
 ///
 /// A filter only sees a value when it is compacted, so the value may stay readable for a long time. Values in the last
-/// level are only filtered again by [`force_compaction`](crate::lsm::Engine::force_compaction). The filter is not
+/// level are only filtered again by [`force_compaction`](crate::lsm::DB::force_compaction). The filter is not
 /// called for merge operands, expired values, or values visible to a snapshot or transaction that predates the
 /// compaction. A snapshot taken during the compaction still sees the original values, because it pins the replaced
 /// tables and memtables. Decisions are permanent, and must depend only on the arguments for a run to be reproducible.

@@ -17,7 +17,7 @@
 
 use super::merge::catch_callback_panic;
 use crate::base::Error;
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_env::{Condvar, Env, Mutex};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ pub enum CompactionReason {
     Dirty,
     /// The engine is idle, and compacting would free space.
     Idle,
-    /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or
-    /// [`compact_range`](crate::lsm::Engine::compact_range).
+    /// The user requested it, by [`force_compaction`](crate::lsm::DB::force_compaction) or
+    /// [`compact_range`](crate::lsm::DB::compact_range).
     Asked,
     /// A level has many adjacent small tables.
     Small,
@@ -216,16 +216,16 @@ impl PartialEq for dyn Listener {
 impl Eq for dyn Listener {}
 
 /// Passes events to the listener, if there is one.
-pub(in crate::lsm) struct Events<E: Env> {
-    shared: Option<Arc<SharedQueue<E>>>,
+pub(in crate::lsm) struct Events {
+    shared: Option<Arc<SharedQueue>>,
     jobs: AtomicU64,
 }
 
 /// The queue shared with the listener thread.
-struct SharedQueue<E: Env> {
-    queue: Mutex<E, Queue>,
+struct SharedQueue {
+    queue: Mutex<Queue>,
     /// Signaled when an event is queued or the queue is closed.
-    ready: Condvar<E>,
+    ready: Condvar,
 }
 
 #[derive(Default)]
@@ -261,15 +261,15 @@ impl Queue {
     }
 }
 
-impl<E: Env> Events<E> {
+impl Events {
     /// Starts the thread that calls `listener`.
     ///
     /// # Errors
     /// The operating system cannot start another thread.
-    pub(in crate::lsm) fn start(env: &E, listener: Option<Arc<dyn Listener>>) -> std::io::Result<Events<E>> {
+    pub(in crate::lsm) fn start(env: &Env, listener: Option<Arc<dyn Listener>>) -> std::io::Result<Events> {
         let start = |listener: Arc<dyn Listener>| {
-            let queue = Mutex::<E, _>::new(Queue::default());
-            let ready = Condvar::<E>::default();
+            let queue = Mutex::new(Queue::default());
+            let ready = Condvar::default();
             let shared = Arc::new(SharedQueue { queue, ready });
             let consumer = Arc::clone(&shared);
             // Detach the thread, which exits after delivering the last event.
@@ -310,13 +310,13 @@ impl<E: Env> Events<E> {
     }
 }
 
-impl<E: Env> Drop for Events<E> {
+impl Drop for Events {
     fn drop(&mut self) {
         self.end(None);
     }
 }
 
-impl<E: Env> SharedQueue<E> {
+impl SharedQueue {
     fn run(&self, listener: &dyn Listener) {
         while let Some(event) = self.next() {
             catch_callback_panic("listener", || {
@@ -341,17 +341,16 @@ impl<E: Env> SharedQueue<E> {
 #[allow(clippy::disallowed_types, reason = "tests of real threads")]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
     use std::sync::mpsc::{Receiver, channel};
 
     /// Starts a listener that forwards each event to the returned receiver, and then panics on odd table numbers.
-    fn start_panicking_listener() -> (Events<StdEnv>, Receiver<Event>) {
+    fn start_panicking_listener() -> (Events, Receiver<Event>) {
         let (sender, received) = channel();
         let listener = move |event: &Event| {
             sender.send(event.clone()).unwrap();
             assert!(!matches!(event, Event::TableDeleted { number } if number % 2 == 1), "injected listener panic");
         };
-        (Events::start(&StdEnv, Some(Arc::new(listener))).unwrap(), received)
+        (Events::start(&Env::current(), Some(Arc::new(listener))).unwrap(), received)
     }
 
     fn number(event: Event) -> Option<u64> {

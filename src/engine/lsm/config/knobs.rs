@@ -1,9 +1,9 @@
-//! The thresholds of the storage engine that the simulator lowers; see `crate::env::knob::Knob`.
+//! The thresholds of the storage engine that the simulator lowers; see `aidb_env::knob::Knob`.
 
 use super::disk_limit;
 use std::time::Duration;
 
-crate::declare_knobs! {
+aidb_env::declare_knobs! {
     // Commits and transactions
 
     /// Maximum size to which the leader grows a commit group.

@@ -1,6 +1,6 @@
 //! Engine, keyspace and write options, with their units, ranges and defaults.
 //!
-//! [`Engine::open_in`](crate::lsm::Engine::open_in) reads the options once, and [`Options::validate`] rejects
+//! [`DB::open_in`](crate::lsm::DB::open_in) reads the options once, and [`Options::validate`] rejects
 //! out-of-range values by field name. Options are not persisted, so they can change between opens. Existing tables keep
 //! their block size, compression and filter.
 
@@ -78,7 +78,7 @@ pub enum CompactionStyle {
     Tiered,
 }
 
-/// Options for one write; see [`Engine::write_opt`](crate::lsm::Engine::write_opt).
+/// Options for one write; see [`DB::write_opt`](crate::lsm::DB::write_opt).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
     /// Overrides [`Options::durability`] for this write.
@@ -166,9 +166,9 @@ pub struct Options {
     /// Enables the write-ahead log (WAL). Default true.
     ///
     /// Disable it if your application has its own log. Commits then do no I/O, and a crash loses unflushed data, so the
-    /// next open recovers a prefix of the commits. [`flushed_seq`](crate::lsm::Engine::flushed_seq) returns the last
-    /// commit guaranteed to survive, and [`flush`](crate::lsm::Engine::flush) or closing the engine advances it.
-    /// [Ingested](crate::lsm::Engine::ingest) data is durable immediately, possibly ahead of earlier commits. Without a
+    /// next open recovers a prefix of the commits. [`flushed_seq`](crate::lsm::DB::flushed_seq) returns the last
+    /// commit guaranteed to survive, and [`flush`](crate::lsm::DB::flush) or closing the engine advances it.
+    /// [Ingested](crate::lsm::DB::ingest) data is durable immediately, possibly ahead of earlier commits. Without a
     /// WAL, [`durability`](Options::durability) must be [`Durability::Buffered`] and only the default keyspace is
     /// available. A MANIFEST that has lost its end then looks like one from before a crash, so always resume your own
     /// log from a position that is stored in the database.
@@ -203,11 +203,11 @@ pub struct Options {
     /// applications. 4 KiB to 1 TiB, or 0 (the default) for no limit. Flushes have priority, and the limit is suspended
     /// while a writer waits for a flush or compaction.
     pub background_bytes_per_second: u64,
-    /// How often a background scrub reads every file to find latent [corruption](crate::Engine::corruption_errors). At
+    /// How often a background scrub reads every file to find latent [corruption](crate::DB::corruption_errors). At
     /// least one second, or `None` (the default) to disable scrubbing. The scrub reads 4 to 64 MiB per second and
     /// resumes after a reopen.
     pub scrub_every: Option<std::time::Duration>,
-    /// The operator for [merges](crate::lsm::Engine::merge). By default there is none and merges are rejected. The
+    /// The operator for [merges](crate::lsm::DB::merge). By default there is none and merges are rejected. The
     /// first merge persists the operator's name, after which a different operator is rejected.
     pub merge_operator: Option<Arc<dyn MergeOperator>>,
     /// Filters values during compactions. Default none. A named keyspace can override the filter, so it is not
@@ -220,7 +220,7 @@ pub struct Options {
     /// the WAL, the MANIFEST and backups. Disabled by default.
     ///
     /// New files use the ring's current key, and existing files stay as they are until rewritten. To finish a key
-    /// rotation, call [`force_compaction`](crate::lsm::Engine::force_compaction), after which the old keys are no
+    /// rotation, call [`force_compaction`](crate::lsm::DB::force_compaction), after which the old keys are no
     /// longer needed. [`Statistics::keys`](crate::lsm::Statistics::keys) lists the keys in use. An encrypted file
     /// cannot be opened without its key.
     ///

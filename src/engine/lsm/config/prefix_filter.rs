@@ -30,7 +30,7 @@ use crate::base::{Error, Result};
 ///
 /// Every table records the rule that it was written with, so you can add, change or remove a filter at any open.
 /// Existing tables get the new filter as they are compacted, or at once with
-/// [`force_compaction`](crate::Engine::force_compaction).
+/// [`force_compaction`](crate::DB::force_compaction).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrefixFilter(pub(in crate::lsm) Extractor);
 

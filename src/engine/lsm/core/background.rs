@@ -14,10 +14,10 @@ use super::flusher::Flusher;
 use super::state::{Core, State};
 use crate::base::logging;
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::config::events::Event;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;
+use aidb_env::MutexGuard;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// pinned, and runs optional compactions.
 pub(super) const IDLE: Duration = Duration::from_secs(1);
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Spawns the background threads.
     pub(in crate::lsm) fn start_threads(self: &Arc<Self>) -> Result<()> {
         self.start_thread("aidb-flush", |core| Flusher::new(core).run())?;
@@ -41,7 +41,7 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    fn start_thread(self: &Arc<Self>, name: &'static str, body: fn(&Core<E>)) -> Result<()> {
+    fn start_thread(self: &Arc<Self>, name: &'static str, body: fn(&Core)) -> Result<()> {
         let core = Arc::clone(self);
         let run_guarded = move || {
             let on_panic = |panic: &str| core.poison_after_panic(&format!("thread {name}"), panic);
@@ -71,7 +71,7 @@ impl<E: Env> Core<E> {
 
     /// Wakes the compaction threads if `version` has accumulated enough read debt. Called for each read of `tree`.
     #[inline]
-    pub(in crate::lsm) fn report_debt(&self, tree: &Tree<E>, version: &Version<E>) {
+    pub(in crate::lsm) fn report_debt(&self, tree: &Tree, version: &Version) {
         if version.debt().take_alarm() {
             self.state.lock().index.with_read_debt.insert(tree.id);
             self.work.notify_all();
@@ -79,7 +79,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Reports a background error and returns the locked state.
-    pub(super) fn background_failed(&self, error: &Error) -> MutexGuard<'_, E, State<E>> {
+    pub(super) fn background_failed(&self, error: &Error) -> MutexGuard<'_, State> {
         self.space.note::<()>(&Err(error.clone()));
         if !self.stopping() {
             self.counters.background_errors.add(1);
@@ -99,11 +99,11 @@ impl RetryBackoff {
     pub(super) const FIRST: RetryBackoff = RetryBackoff(BACKOFF_MIN);
 
     /// Sleeps for the current backoff or until `should_wake` returns true, then doubles the backoff.
-    pub(super) fn sleep<E: Env>(
+    pub(super) fn sleep(
         &mut self,
-        core: &Core<E>,
-        mut state: MutexGuard<'_, E, State<E>>,
-        should_wake: impl Fn(&State<E>) -> bool,
+        core: &Core,
+        mut state: MutexGuard<'_, State>,
+        should_wake: impl Fn(&State) -> bool,
     ) {
         let deadline = core.env.now().after(self.0);
         self.0 = (self.0 * 2).min(BACKOFF_MAX);

@@ -7,10 +7,10 @@
 
 use super::state::Core;
 use crate::base::{Result, logging};
-use crate::env::Env;
 use crate::log::chain::SegmentQuery;
 use crate::lsm::config::knobs;
 use crate::lsm::data::manifest::format::VersionEdit;
+use aidb_env::hooks;
 use std::sync::atomic::Ordering;
 
 /// Verifying flushed frames is about this many times cheaper than replaying them.
@@ -18,7 +18,7 @@ const SKIP_DIVISOR: u64 = 16;
 /// [`knobs::CLOSE_FLUSH_BYTES`] pays for flushing this many keyspaces. With more, the WAL has to be longer.
 const KEYSPACES_PER_FLUSH: u64 = 4;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Flushes the memtables if the next open would otherwise have much to replay. A failure only costs that time.
     pub(in crate::lsm) fn shorten_replay(&self) {
         if let Err(error) = self.flush_long_wal() {
@@ -27,7 +27,7 @@ impl<E: Env> Core<E> {
     }
 
     fn flush_long_wal(&self) -> Result<()> {
-        if self.check_running().is_err() || !knobs::CLOSE_FLUSH_BYTES.is_reached(&self.env, self.replay_cost_bytes()) {
+        if self.check_running().is_err() || !knobs::CLOSE_FLUSH_BYTES.is_reached(self.replay_cost_bytes()) {
             return Ok(());
         }
 
@@ -39,8 +39,8 @@ impl<E: Env> Core<E> {
         self.try_run_as_leader(|leader| {
             let keyspaces: Vec<u32> = leader.memtables.with_entries(0..=u32::MAX).collect();
             let shares = (keyspaces.len() as u64).div_ceil(KEYSPACES_PER_FLUSH).max(1);
-            if knobs::CLOSE_FLUSH_BYTES.is_reached(&self.env, cost_bytes / shares) {
-                self.env.reached("lsm.flush_on_close");
+            if knobs::CLOSE_FLUSH_BYTES.is_reached(cost_bytes / shares) {
+                hooks::reached("lsm.flush_on_close");
                 leader.switch_without_waiting(self, &keyspaces);
             }
         });

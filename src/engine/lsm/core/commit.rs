@@ -48,14 +48,14 @@ use super::pipeline::follower_inserts;
 use super::state::Core;
 use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
-use crate::env::{Env, Mono};
 use crate::log::Lsn;
 use crate::lsm::config::options::Durability;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::data::memtable::{DeleteRun, SortedBatch};
 use crate::lsm::metrics::timings::Timed;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Mono, hooks};
 use leader::LoggedGroup;
 use queue::WriterTurn;
 use std::ops::Deref;
@@ -69,7 +69,7 @@ const LEADER: &str = "the group commit leader";
 pub struct CommitInfo {
     /// The sequence number of the last operation. A snapshot at this number or a later one sees the write.
     pub seq: SeqNum,
-    /// The end of the write in the log. The write is durable once [`Engine::sync_to`](crate::Engine::sync_to) has
+    /// The end of the write in the log. The write is durable once [`DB::sync_to`](crate::DB::sync_to) has
     /// returned for this position.
     pub lsn: Lsn,
 }
@@ -96,11 +96,11 @@ impl Deref for Batch {
 }
 
 /// A batch waiting to be committed.
-pub(in crate::lsm) struct PendingCommit<E: Env> {
+pub(in crate::lsm) struct PendingCommit {
     pub(in crate::lsm) batch: Batch,
     pub(in crate::lsm) durability: Durability,
     /// A precondition that must hold for the commit to succeed.
-    pub(in crate::lsm) check: Option<Box<Validation<E>>>,
+    pub(in crate::lsm) check: Option<Box<Validation>>,
 }
 
 /// A commit that is visible to transactions but may not be durable yet.
@@ -110,10 +110,10 @@ pub(crate) struct VisibleCommit {
     started: Option<Mono>,
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Commits the batch and returns once it is as durable as requested.
     #[inline(never)]
-    pub(in crate::lsm) fn commit(&self, commit: PendingCommit<E>) -> Result<CommitInfo> {
+    pub(in crate::lsm) fn commit(&self, commit: PendingCommit) -> Result<CommitInfo> {
         if commit.batch.is_empty() {
             commit.batch.check(&self.identity)?;
             self.persist(commit.durability)?;
@@ -128,7 +128,7 @@ impl<E: Env> Core<E> {
     #[inline]
     pub(in crate::lsm) fn begin_commit(
         &self,
-        commit: PendingCommit<E>,
+        commit: PendingCommit,
         on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<VisibleCommit> {
         let durability = commit.durability;
@@ -138,7 +138,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Commits an empty batch without waiting for the WAL sync. Its only effect is to make earlier commits durable.
-    pub(in crate::lsm) fn begin_empty_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
+    pub(in crate::lsm) fn begin_empty_commit(&self, commit: PendingCommit) -> Result<VisibleCommit> {
         let durability = commit.durability;
         self.options.check_durability(durability)?;
         // It follows the commits that still await their sync, and is finished only when those are readable.
@@ -160,8 +160,8 @@ impl<E: Env> Core<E> {
     /// earlier, as soon as the batch is in the WAL and only a panic could fail it.
     pub(in crate::lsm) fn make_visible(
         &self,
-        mut commit: PendingCommit<E>,
-        committer: Option<&mut Committer<'_, E>>,
+        mut commit: PendingCommit,
+        committer: Option<&mut Committer<'_>>,
         on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<CommitInfo> {
         commit.batch.check(&self.identity)?;
@@ -181,7 +181,7 @@ impl<E: Env> Core<E> {
 
         // Sort before joining the queue, so that the sort does not delay other writers.
         if let Batch::Small(batch) = &mut commit.batch
-            && DeleteRun::suits(&self.env, batch, || batch.bytes() >= self.large_batch_bytes())
+            && DeleteRun::suits(batch, || batch.bytes() >= self.large_batch_bytes())
         {
             commit.batch = Batch::Deletes(Arc::new(DeleteRun::new(std::mem::take(batch))));
         }
@@ -219,7 +219,7 @@ impl<E: Env> Core<E> {
         drop(queue);
 
         let commit = waiter.commit().expect("the writer has a batch");
-        match waiter.wait(&self.env) {
+        match waiter.wait() {
             WriterTurn::Lead => self.lead(commit, true, on_logged),
             WriterTurn::Insert { ticket, before, lsn } => {
                 let share = std::iter::once((before, &*commit.batch));
@@ -266,7 +266,7 @@ impl<E: Env> Core<E> {
     /// Commits a group starting with `leader_commit`, and wakes each follower.
     fn lead(
         &self,
-        leader_commit: &PendingCommit<E>,
+        leader_commit: &PendingCommit,
         is_contended: bool,
         on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<CommitInfo> {
@@ -285,7 +285,7 @@ impl<E: Env> Core<E> {
         if let Some(ticket) = ticket {
             // Wake these writers first, so that they insert in parallel with this thread.
             for member in group.members(seq) {
-                if follower_inserts(&self.env, member.batch) {
+                if follower_inserts(member.batch) {
                     member.waiter.give_turn(WriterTurn::Insert { ticket: ticket.clone(), before: member.before, lsn });
                 }
             }
@@ -307,10 +307,10 @@ impl<E: Env> Core<E> {
     /// the weaker modes.
     pub(in crate::lsm) fn make_durable(&self, info: CommitInfo, durability: Durability) -> Result<()> {
         if durability != Durability::Sync {
-            planted!(self.env, "commit_returns_before_readable" => return Ok(()));
+            planted!("commit_returns_before_readable" => return Ok(()));
             return self.await_readable(info.seq);
         }
-        self.env.reached("lsm.commit_sync");
+        hooks::reached("lsm.commit_sync");
         self.sync_commits(info.lsn)
     }
 
@@ -336,18 +336,18 @@ impl<E: Env> Core<E> {
     }
 
     /// Runs `action` as a leader without a group, after all earlier commits are inserted.
-    pub(in crate::lsm) fn run_as_leader<T>(&self, action: impl FnOnce(&mut Leader<E>) -> T) -> T {
+    pub(in crate::lsm) fn run_as_leader<T>(&self, action: impl FnOnce(&mut Leader) -> T) -> T {
         let mut queue = self.queue.lock();
         if queue.try_lead() {
             drop(queue);
         } else {
             let waiter = queue.enqueue(None);
             drop(queue);
-            let turn = waiter.wait(&self.env);
+            let turn = waiter.wait();
             assert!(matches!(turn, WriterTurn::Lead), "a writer without a batch joined a group");
         }
 
-        self.pipeline.drain(&self.env);
+        self.pipeline.drain();
         let output = self.with_leadership(|| action(&mut self.leader.lock()));
         // The action may have synced the WAL or ended watches.
         self.release_changes();
@@ -355,12 +355,12 @@ impl<E: Env> Core<E> {
     }
 
     /// Like [`run_as_leader`](Self::run_as_leader), but returns `None` instead of waiting for the current leader.
-    pub(super) fn try_run_as_leader<T>(&self, action: impl FnOnce(&mut Leader<E>) -> T) -> Option<T> {
+    pub(super) fn try_run_as_leader<T>(&self, action: impl FnOnce(&mut Leader) -> T) -> Option<T> {
         if !self.queue.lock().try_lead() {
             return None;
         }
 
-        self.pipeline.drain(&self.env);
+        self.pipeline.drain();
         Some(self.with_leadership(|| action(&mut self.leader.lock())))
     }
 

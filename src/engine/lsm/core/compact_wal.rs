@@ -9,13 +9,13 @@
 
 use super::state::Core;
 use crate::base::{Result, logging};
-use crate::env::Env;
 use crate::log::compact::Layout;
+use aidb_env::hooks;
 
 /// The switch happens once a segment's size divided by this number has been logged.
 const SEGMENT_SHARE: u64 = 16;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Switches to compact frames if they are allowed and worthwhile. Without the space or the file descriptors for
     /// that, a later call or the next roll completes it.
     pub(super) fn enable_compact_wal(&self) -> Result<()> {
@@ -28,7 +28,7 @@ impl<E: Env> Core<E> {
         }
 
         let switched = self.write_compact_wal_marker().and_then(|()| {
-            self.env.reached("lsm.wal_compact");
+            hooks::reached("lsm.wal_compact");
             logging::debug!(dir = %self.dir.display(), "enabled compact WAL frames");
             self.log.enable_compact_frames();
             self.check_log_result(self.log.seal_unless_compact()).map(drop)

@@ -31,8 +31,6 @@ use super::disk_space::DiskSpace;
 use super::state::{Core, State};
 use crate::base::key::SeqNum;
 use crate::base::{ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, Env};
 use crate::log::Log;
 use crate::lsm::config::knobs;
 use crate::lsm::data::memtable::AnyMemtable;
@@ -40,7 +38,8 @@ use crate::lsm::data::table::{TableBuilder, TableOptions};
 use crate::lsm::files::reserve::{LOAN_BYTES, Reserve};
 use crate::lsm::versions::tree::{ImmutableMemtable, TreeState};
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,14 +52,14 @@ const PAUSED_CHECKS_MAX: u64 = 4;
 const EDIT_BYTES: u64 = 4 << 10;
 
 /// Tracks whether the disk is full, and owns the reserve file.
-pub(in crate::lsm) struct SpaceMonitor<E: Env> {
-    pub(in crate::lsm) reserve: Reserve<E>,
+pub(in crate::lsm) struct SpaceMonitor {
+    pub(in crate::lsm) reserve: Reserve,
     /// Set when a write runs out of space, and cleared by the next successful flush.
     is_full: AtomicBool,
 }
 
-impl<E: Env> SpaceMonitor<E> {
-    pub(in crate::lsm) fn open(env: &E, dir: &Path) -> SpaceMonitor<E> {
+impl SpaceMonitor {
+    pub(in crate::lsm) fn open(env: &Env, dir: &Path) -> SpaceMonitor {
         SpaceMonitor { reserve: Reserve::open(env, dir), is_full: AtomicBool::new(false) }
     }
 
@@ -76,7 +75,7 @@ impl<E: Env> SpaceMonitor<E> {
     }
 
     /// Leaves full-disk mode. Called after a flush has succeeded and truncated the WAL.
-    pub(in crate::lsm) fn flushed(&self, log: &Log<E>) {
+    pub(in crate::lsm) fn flushed(&self, log: &Log) {
         if self.is_full.swap(false, Ordering::AcqRel) {
             log.release_space();
             self.reserve.fill();
@@ -95,7 +94,7 @@ impl<E: Env> SpaceMonitor<E> {
     }
 
     /// Returns how many of the keyspace's oldest immutable memtables to flush into one table.
-    pub(super) fn memtables_to_flush(&self, tree_state: &TreeState<E>) -> usize {
+    pub(super) fn memtables_to_flush(&self, tree_state: &TreeState) -> usize {
         let has_ranges = |full: &Arc<ImmutableMemtable>| full.memtable.has_ranges();
         let last = if self.is_full() { tree_state.immutables.iter().rposition(has_ranges) } else { None };
         last.unwrap_or(0) + 1
@@ -105,12 +104,12 @@ impl<E: Env> SpaceMonitor<E> {
     /// reserve.
     pub(super) fn create_table(
         &self,
-        core: &Core<E>,
+        core: &Core,
         path: &Path,
         number: u64,
         options: TableOptions,
         frees_space: bool,
-    ) -> Result<TableBuilder<E>> {
+    ) -> Result<TableBuilder> {
         if frees_space && self.is_full() {
             match self.make_room_in_manifest(core) {
                 // Continue anyway, because the table may leave enough of the reserve for the edit.
@@ -125,21 +124,20 @@ impl<E: Env> SpaceMonitor<E> {
     }
 
     /// Preallocates space for a table's MANIFEST edit, before the table consumes the rest of the reserve.
-    fn make_room_in_manifest(&self, core: &Core<E>) -> Result<()> {
+    fn make_room_in_manifest(&self, core: &Core) -> Result<()> {
         let mut manifest = core.manifest.lock();
         self.with_reserve(|| if manifest.is_unusable() { Ok(()) } else { manifest.make_room(EDIT_BYTES) })
     }
 
     /// Returns true if the active memtable must be switched even if `keyspace` already has too many immutable ones.
-    pub(super) fn must_flush_for_space(&self, state: &State<E>, keyspace: u32) -> bool {
+    pub(super) fn must_flush_for_space(&self, state: &State, keyspace: u32) -> bool {
         self.is_full() && state.trees.get(&keyspace).is_some_and(|tree_state| tree_state.memtable.entries.has_ranges())
     }
 
     /// Returns true if the memtable should be switched right after a range delete. On a full disk, later writes could
     /// make it too large to flush.
-    pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
-        self.is_full()
-            && !knobs::FORCED_MEMTABLES_MAX.is_reached(&core.env, core.state.lock().trees[&keyspace].immutables.len())
+    pub(super) fn switches_after_range_delete(&self, core: &Core, keyspace: u32) -> bool {
+        self.is_full() && !knobs::FORCED_MEMTABLES_MAX.is_reached(core.state.lock().trees[&keyspace].immutables.len())
     }
 }
 
@@ -157,10 +155,10 @@ pub(super) struct SpaceSearch {
 }
 
 /// A non-empty active memtable and the tables below it.
-struct Candidate<E: Env> {
+struct Candidate {
     keyspace: u32,
     memtable: AnyMemtable,
-    version: Arc<Version<E>>,
+    version: Arc<Version>,
 }
 
 /// State for one check across all memtables.
@@ -178,7 +176,7 @@ struct SpaceCheck {
 impl SpaceSearch {
     /// Switches any memtables that would free space if flushed. If there is a commit leader, leaves that to the next
     /// call instead of waiting.
-    pub(super) fn switch_memtables<E: Env>(&mut self, core: &Core<E>) {
+    pub(super) fn switch_memtables(&mut self, core: &Core) {
         let visible = core.visible();
         let room = core.room();
         if self.examined_seq == visible && !core.space.is_full() && !room.is_tight {
@@ -194,20 +192,20 @@ impl SpaceSearch {
             // Do not examine the entries again until something is written.
             self.examined_seq != visible
         } else {
-            let period = 1 + entries / knobs::SPACE_CHECK_ENTRIES.get(&core.env);
-            knobs::SPACE_CHECK_ENTRIES.record(&core.env, period > 1);
+            let period = 1 + entries / knobs::SPACE_CHECK_ENTRIES.get();
+            knobs::SPACE_CHECK_ENTRIES.record(period > 1);
             self.checks.is_multiple_of(period)
         };
         self.checks += 1;
         let reads_entries = is_due && self.paused_checks == 0;
-        planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
-        let threshold_bytes = knobs::FREED_BYTES_MIN.get(&core.env);
+        planted!("space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
+        let threshold_bytes = knobs::FREED_BYTES_MIN.get();
 
         // Treat the disk as full early. Otherwise later writes would use up the remaining space and enlarge the table
         // that must fit in the reserve.
         let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
         let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
-        if knobs::RANGE_MEMTABLE_BYTES_MIN.is_reached(&core.env, largest_bytes)
+        if knobs::RANGE_MEMTABLE_BYTES_MIN.is_reached(largest_bytes)
             && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)
         {
             core.space.is_full.store(true, Ordering::Release);
@@ -220,8 +218,8 @@ impl SpaceSearch {
                 worthwhile.push(candidate.keyspace);
             }
         }
-        let pause = (check.reads / knobs::SPACE_CHECK_READS.get(&core.env)).min(PAUSED_CHECKS_MAX);
-        knobs::SPACE_CHECK_READS.record(&core.env, pause > 0);
+        let pause = (check.reads / knobs::SPACE_CHECK_READS.get()).min(PAUSED_CHECKS_MAX);
+        knobs::SPACE_CHECK_READS.record(pause > 0);
         self.paused_checks = pause.max(self.paused_checks.saturating_sub(1));
 
         if !worthwhile.is_empty() {
@@ -236,10 +234,10 @@ impl SpaceSearch {
     }
 }
 
-fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
+fn candidates(core: &Core) -> Vec<Candidate> {
     let state = core.state.lock();
     let non_empty = state.trees.values().filter(|tree_state| !tree_state.memtable.entries.is_empty());
-    let candidate = |tree_state: &TreeState<E>| Candidate {
+    let candidate = |tree_state: &TreeState| Candidate {
         keyspace: tree_state.tree.id,
         memtable: tree_state.memtable.entries.clone(),
         version: Arc::clone(&tree_state.version),
@@ -249,7 +247,7 @@ fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
 
 impl SpaceCheck {
     /// Returns true if flushing `candidate` would free enough WAL or table space.
-    fn is_worth_flushing<E: Env>(&mut self, space: &SpaceMonitor<E>, candidate: &Candidate<E>) -> bool {
+    fn is_worth_flushing(&mut self, space: &SpaceMonitor, candidate: &Candidate) -> bool {
         let Candidate { memtable, version, .. } = candidate;
         if self.room.wants_flush_of(memtable.bytes() as u64) || (memtable.has_ranges() && space.is_full()) {
             return true;
@@ -274,7 +272,6 @@ impl SpaceCheck {
         self.reads += shadowed.reads;
         let gain = if self.is_idle { 1 } else { GAIN_MIN };
         let freed_bytes = range_deleted_bytes + shadowed.take();
-        knobs::FREED_BYTES_MIN
-            .record(&CurrentEnv, freed_bytes >= self.threshold_bytes.max(memtable.bytes() as u64 * gain))
+        knobs::FREED_BYTES_MIN.record(freed_bytes >= self.threshold_bytes.max(memtable.bytes() as u64 * gain))
     }
 }

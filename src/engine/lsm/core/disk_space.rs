@@ -24,9 +24,9 @@
 //! deleted.
 
 use super::memory::MemoryAccount;
-use crate::env::{Disk, Env};
 use crate::lsm::config::disk_limit::DiskLimit;
 use crate::lsm::config::knobs;
+use aidb_env::Env;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
@@ -167,9 +167,9 @@ impl Default for DiskSpaceGauge {
 
 impl DiskSpaceGauge {
     /// Returns the latest measurement.
-    pub(super) fn last<E: Env>(&self, env: &E) -> DiskSpace {
+    pub(super) fn last(&self) -> DiskSpace {
         let room = *self.last.lock();
-        let bytes_max = knobs::COMPACTION_BYTES_MAX.get(env);
+        let bytes_max = knobs::COMPACTION_BYTES_MAX.get();
         DiskSpace { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
     }
 
@@ -188,11 +188,11 @@ impl DiskSpaceGauge {
     }
 
     /// Measures the free space in `dir`, taking the engine's data sizes from `memory`.
-    pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
+    pub(super) fn measure(&self, env: &Env, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
 
-        let room = if knobs::MEASURED_DATA_BYTES_MIN.is_reached(env, sizes.stored_bytes + unflushed_bytes)
+        let room = if knobs::MEASURED_DATA_BYTES_MIN.is_reached(sizes.stored_bytes + unflushed_bytes)
             && let Ok(free_bytes) = env.disk().free_space(dir)
         {
             DiskSpace::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)

@@ -10,11 +10,11 @@
 
 use super::scrub::DataFile;
 use super::state::Core;
+use crate::base::file_check::exists;
 use crate::base::{Error, Result, logging};
-use crate::env::file_check::exists;
-use crate::env::{Disk, Env, MutexGuard};
 use crate::lsm::data::manifest::Manifest;
 use crate::lsm::files::file_names::CURRENT;
+use aidb_env::MutexGuard;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const INTERVAL_MS_MIN: u64 = 1000;
 const INTERVAL_MS_PER_FILE: u64 = 1;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Poisons the engine or flags a file if an operator has removed or replaced it.
     pub(in crate::lsm) fn check_files(&self) {
         if self.stopping() {
@@ -50,7 +50,7 @@ impl<E: Env> Core<E> {
         let _ = self.flag_missing(&files);
     }
 
-    fn check_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+    fn check_manifest(&self, manifest: &mut MutexGuard<'_, Manifest>) -> Result<()> {
         let is_gone = |path: &Path| matches!(exists(&self.env, path), Ok(false));
         if !manifest.is_unusable() && (is_gone(&self.dir.join(CURRENT)) || is_gone(manifest.path())) {
             logging::error!(dir = %self.dir.display(), "rewriting the MANIFEST, because it or CURRENT was deleted");
@@ -60,7 +60,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Flags those of `files` that have lost their name, and returns the last such error.
-    pub(in crate::lsm) fn flag_missing(&self, files: &[DataFile<E>]) -> Result<()> {
+    pub(in crate::lsm) fn flag_missing(&self, files: &[DataFile]) -> Result<()> {
         let disk = self.env.disk();
         let mut result = Ok(());
         for file in files {

@@ -22,8 +22,6 @@ use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::logging;
 use crate::base::sorted_map::SortedSet;
-use crate::env::EnvCondvar;
-use crate::env::{Env, Mono};
 use crate::lsm::config::events::Event;
 use crate::lsm::config::knobs;
 use crate::lsm::core::value_separation::Separator;
@@ -33,11 +31,12 @@ use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::metrics::timings::Timed;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Mono, hooks, threads};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Flushes `keyspace`, or all keyspaces if it is `None`, and waits for that to finish.
     #[inline(never)]
     pub(in crate::lsm) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
@@ -62,7 +61,7 @@ impl<E: Env> Core<E> {
         let newest =
             state.trees.range(keyspace_range(keyspace)).filter_map(|(_, tree_state)| tree_state.immutables.back());
         let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
-        let oldest = |state: &State<E>| match keyspace {
+        let oldest = |state: &State| match keyspace {
             Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
             None => state.index.next_flush().map(|(end, _)| end),
         };
@@ -92,18 +91,18 @@ impl<E: Env> Core<E> {
 }
 
 /// A running flush.
-pub(super) struct FlushJob<'a, E: Env> {
-    core: &'a Core<E>,
-    tree: &'a Arc<Tree<E>>,
+pub(super) struct FlushJob<'a> {
+    core: &'a Core,
+    tree: &'a Arc<Tree>,
     /// The memtables to flush, oldest first.
     full: &'a [Arc<ImmutableMemtable>],
     entries: u64,
     started: Mono,
 }
 
-impl<E: Env> FlushJob<'_, E> {
+impl FlushJob<'_> {
     /// Flushes `full`, which must be the oldest memtables in `tree`.
-    pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: Vec<Arc<ImmutableMemtable>>) -> Result<()> {
+    pub(super) fn run(core: &Core, tree: &Arc<Tree>, full: Vec<Arc<ImmutableMemtable>>) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
         let started = core.env.now();
         let job = core.events.next_job();
@@ -129,17 +128,17 @@ impl<E: Env> FlushJob<'_, E> {
         let _span =
             logging::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
 
-        planted!(core.env, "wal_deleted_before_flush_installed" => {
+        planted!("wal_deleted_before_flush_installed" => {
             core.check_log_result(core.log.sync_to(end.lsn))?;
             core.check_log_result(core.log.truncate_before(end.lsn))?;
         });
         core.sync_commits(end.lsn)?;
         assert!(end.seq <= core.readable(), "only readable commits are flushed");
         if full.len() > 1 {
-            core.env.reached("lsm.flush_together");
+            hooks::reached("lsm.flush_together");
         }
 
-        planted!(core.env, "immutable_dropped_before_install" => {
+        planted!("immutable_dropped_before_install" => {
             let mut state = core.state.lock();
             if let Some(changed) = state.trees.get_mut(&tree.id) {
                 changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
@@ -188,16 +187,12 @@ impl<E: Env> FlushJob<'_, E> {
             return Ok(0);
         }
 
-        core.env.reached("lsm.flush");
+        hooks::reached("lsm.flush");
         Ok(bytes)
     }
 
     /// Writes and syncs the tables and their blob files. Returns each table with its level.
-    fn write_files(
-        &self,
-        numbers: &mut Vec<u64>,
-        values: &mut Separator<'_, E>,
-    ) -> Result<Vec<(usize, Arc<Table<E>>)>> {
+    fn write_files(&self, numbers: &mut Vec<u64>, values: &mut Separator<'_>) -> Result<Vec<(usize, Arc<Table>)>> {
         let FlushJob { core, full, .. } = *self;
         let mut tables = Vec::new();
         for written in self.write_tables(numbers, values)? {
@@ -207,7 +202,7 @@ impl<E: Env> FlushJob<'_, E> {
             tables.push((0, Arc::new(table)));
         }
         if tables.len() > 1 {
-            core.env.reached("lsm.flush_sliced");
+            hooks::reached("lsm.flush_sliced");
         }
 
         values.finish()?;
@@ -215,7 +210,7 @@ impl<E: Env> FlushJob<'_, E> {
         Ok(tables)
     }
 
-    fn write_tables(&self, numbers: &mut Vec<u64>, values: &mut Separator<'_, E>) -> Result<Vec<TableInfo>> {
+    fn write_tables(&self, numbers: &mut Vec<u64>, values: &mut Separator<'_>) -> Result<Vec<TableInfo>> {
         let FlushJob { core, tree, full, entries, .. } = *self;
         let readers = core.readers();
         let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
@@ -227,7 +222,7 @@ impl<E: Env> FlushJob<'_, E> {
 
         let current = tree.current();
         let base_expiry = BaseExpiryLookup::new(&current.version);
-        let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
+        let mut rewrite = Rewrite::new(readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| base_expiry.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(core.gauge.limit().is_some());
         if seqs.len() > 1 {
@@ -238,7 +233,7 @@ impl<E: Env> FlushJob<'_, E> {
         let fits_reserve = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
         let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && fits_reserve());
         // The ballast file only has room for one table.
-        let is_sliced = slices::table_bytes(&core.env, &tree.options(), core.room()).is_some() && !core.space.is_full();
+        let is_sliced = slices::table_bytes(&tree.options(), core.room()).is_some() && !core.space.is_full();
         let boundaries = if is_sliced { slices::boundaries(&current.version) } else { &[] };
         let plan = FlushPlan { boundaries, fragments, shadowed, frees_space };
         let mut output = FlushOutput::create(core, tree, plan, numbers)?;
@@ -254,10 +249,10 @@ impl<E: Env> FlushJob<'_, E> {
 
         while iter.valid() {
             entries_read += 1;
-            if knobs::ENTRIES_BETWEEN_CHECKS.divides(&core.env, entries_read) {
+            if knobs::ENTRIES_BETWEEN_CHECKS.divides(entries_read) {
                 core.check_running()?;
-                core.env.yield_point();
-                core.env.share_cpu();
+                hooks::yield_point();
+                threads::share_cpu();
             }
             let entry = (iter.key(), iter.tag(), iter.value());
             rewrite.add(entry, || false, |entry| output.add(values.place(entry)?))?;

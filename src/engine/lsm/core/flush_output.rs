@@ -5,41 +5,41 @@ use super::compaction::picker::table_options;
 use super::compaction::{Read, ShadowedBytes};
 use super::state::Core;
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::data::ranges::Fragments;
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::versions::tree::Tree;
+use aidb_env::hooks;
 use std::sync::Arc;
 
 /// What a flush decides before it writes its first entry.
-pub(super) struct FlushPlan<'a, E: Env> {
+pub(super) struct FlushPlan<'a> {
     /// Upcoming tables whose first keys start a new output.
-    pub(super) boundaries: &'a [Arc<Table<E>>],
+    pub(super) boundaries: &'a [Arc<Table>],
     /// The range tombstones that are not written yet.
     pub(super) fragments: Fragments,
-    pub(super) shadowed: ShadowedBytes<'a, E>,
+    pub(super) shadowed: ShadowedBytes<'a>,
     /// Whether the first table may use the ballast file on a full disk.
     pub(super) frees_space: bool,
 }
 
 /// The tables that a flush is writing.
-pub(super) struct FlushOutput<'a, E: Env> {
-    core: &'a Core<E>,
-    tree: &'a Arc<Tree<E>>,
-    plan: FlushPlan<'a, E>,
+pub(super) struct FlushOutput<'a> {
+    core: &'a Core,
+    tree: &'a Arc<Tree>,
+    plan: FlushPlan<'a>,
     /// The tables' file numbers, which the caller deletes after a failure.
     numbers: &'a mut Vec<u64>,
-    builder: Option<TableBuilder<E>>,
+    builder: Option<TableBuilder>,
     finished: Vec<TableInfo>,
 }
 
-impl<'a, E: Env> FlushOutput<'a, E> {
+impl<'a> FlushOutput<'a> {
     /// Creates the first table, whose file number must already be in `numbers`.
     pub(super) fn create(
-        core: &'a Core<E>,
-        tree: &'a Arc<Tree<E>>,
-        plan: FlushPlan<'a, E>,
+        core: &'a Core,
+        tree: &'a Arc<Tree>,
+        plan: FlushPlan<'a>,
         numbers: &'a mut Vec<u64>,
     ) -> Result<Self> {
         let mut output = FlushOutput { core, tree, plan, numbers, builder: None, finished: Vec::new() };
@@ -123,7 +123,7 @@ impl<'a, E: Env> FlushOutput<'a, E> {
         self.plan.shadowed.store_part_in(&mut builder);
         builder.add_ranges(fragments);
         if builder.entries() == 0 {
-            self.core.env.reached("lsm.range_tombstone_alone");
+            hooks::reached("lsm.range_tombstone_alone");
         }
         self.finished.push(self.core.finish_table(builder)?);
         Ok(())

@@ -9,10 +9,10 @@ use super::flush::FlushJob;
 use super::state::{Core, Purge};
 use super::wal_trim::laggards;
 use crate::base::Error;
-use crate::env::{Env, EnvCondvar};
 use crate::lsm::config::knobs;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use std::time::Duration;
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A keyspace and the immutable memtables to flush into its next table.
-type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
+type NextFlush = (Arc<Tree>, Vec<Arc<ImmutableMemtable>>);
 
 /// The state of the flush thread.
-pub(super) struct Flusher<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct Flusher<'a> {
+    core: &'a Core,
     backoff: RetryBackoff,
     space_search: SpaceSearch,
 }
 
-impl<'a, E: Env> Flusher<'a, E> {
-    pub(super) fn new(core: &'a Core<E>) -> Flusher<'a, E> {
+impl<'a> Flusher<'a> {
+    pub(super) fn new(core: &'a Core) -> Flusher<'a> {
         Flusher { core, backoff: RetryBackoff::FIRST, space_search: SpaceSearch::default() }
     }
 
@@ -45,7 +45,7 @@ impl<'a, E: Env> Flusher<'a, E> {
                     self.clean_up();
                 }
                 Err(error) => {
-                    planted!(core.env, "server_disk_stays_full" => while !core.stopping() {
+                    planted!("server_disk_stays_full" => while !core.stopping() {
                         self.handle_error(error.clone());
                     });
                     self.handle_error(error);
@@ -60,8 +60,7 @@ impl<'a, E: Env> Flusher<'a, E> {
 
         let mut state = core.state.lock();
         state.flush_error = None;
-        let has_backlog =
-            state.index.flushes() > 0 && knobs::SLOW_DELETE_BYTES.is_exceeded(&core.env, state.obsolete_bytes());
+        let has_backlog = state.index.flushes() > 0 && knobs::SLOW_DELETE_BYTES.is_exceeded(state.obsolete_bytes());
         drop(state);
 
         // Kept tables are deleted after the next compaction, or once this thread has caught up.
@@ -73,7 +72,7 @@ impl<'a, E: Env> Flusher<'a, E> {
     /// Reports a flush error to any waiters, then sleeps until the backoff ends or one of them requests a retry.
     fn handle_error(&mut self, error: Error) {
         let core = self.core;
-        core.env.reached("lsm.flush_failed");
+        hooks::reached("lsm.flush_failed");
         let mut state = core.background_failed(&error);
         state.flush_error = Some(error);
         core.progress.notify_all();
@@ -84,12 +83,12 @@ impl<'a, E: Env> Flusher<'a, E> {
     }
 
     /// Waits until there is something to flush. Returns `None` if the thread should exit.
-    fn next_flush(&mut self) -> Option<NextFlush<E>> {
+    fn next_flush(&mut self) -> Option<NextFlush> {
         let core = self.core;
         let mut state = core.state.lock();
         let mut last_seq = core.visible();
         let mut idle_rounds = 0;
-        let idle_rounds_max = knobs::FLUSHER_IDLE_ROUNDS.get(&core.env);
+        let idle_rounds_max = knobs::FLUSHER_IDLE_ROUNDS.get();
 
         loop {
             if core.stopping() {
@@ -118,8 +117,7 @@ impl<'a, E: Env> Flusher<'a, E> {
             // Set the flag one round before the long sleep, so that either a commit sees the flag or this thread sees
             // the commit.
             core.is_dormant.store(idle_rounds >= idle_rounds_max, Ordering::Relaxed);
-            let timeout =
-                if knobs::FLUSHER_IDLE_ROUNDS.is_exceeded(&core.env, idle_rounds) { DORMANT_TIMEOUT } else { IDLE };
+            let timeout = if knobs::FLUSHER_IDLE_ROUNDS.is_exceeded(idle_rounds) { DORMANT_TIMEOUT } else { IDLE };
             let has_timed_out = core.work.wait_for(&mut state, timeout);
 
             if has_timed_out {

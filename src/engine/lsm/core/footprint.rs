@@ -8,7 +8,6 @@
 
 use super::compaction::{garbage, slices};
 use super::state::{Core, State};
-use crate::env::{Disk, Env};
 use crate::lsm::config::disk_limit::DiskLimit;
 use crate::lsm::files::file_names::WAL_DIR;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -45,7 +44,7 @@ impl Footprint {
     }
 }
 
-impl<E: Env> State<E> {
+impl State {
     /// Returns the size of the tables and blob files that will be deleted once no reader holds them.
     pub(super) fn obsolete_bytes(&self) -> u64 {
         let tables = self.obsolete.iter().map(|table| table.info().file_bytes);
@@ -54,7 +53,7 @@ impl<E: Env> State<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns the space that the writes so far need. An unflushed write counts twice, because its table is written
     /// before its WAL segment is dropped.
     pub(in crate::lsm) fn used_disk_bytes(&self) -> u64 {
@@ -91,7 +90,7 @@ impl<E: Env> Core<E> {
             || ((has_excess || self.footprint.has_backlog.load(Relaxed)) && self.can_compact(&state))
     }
 
-    fn can_compact(&self, state: &State<E>) -> bool {
+    fn can_compact(&self, state: &State) -> bool {
         state.compaction_failure(self.tree.id).is_none() && !state.compactions.is_paused()
     }
 
@@ -102,7 +101,7 @@ impl<E: Env> Core<E> {
     }
 
     pub(super) fn measure_backlog(&self, limit: DiskLimit) {
-        let table_bytes = slices::table_bytes(&self.env, &self.tree.options(), self.room());
+        let table_bytes = slices::table_bytes(&self.tree.options(), self.room());
         let bytes =
             table_bytes.map_or(0, |table_bytes| slices::backlog_bytes(&self.tree.current().version, table_bytes));
         // A larger backlog predates the limit, and writers do not wait for what they did not cause.

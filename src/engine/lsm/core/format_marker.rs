@@ -5,22 +5,22 @@ use super::state::Core;
 use crate::base::Result;
 use crate::base::logging;
 use crate::base::release::Need;
-use crate::env::Env;
 use crate::lsm::files::gate::{GateEvent, Mark};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Enables the format feature `need`, writing a marker if necessary. See
-    /// [`Engine::require`](crate::Engine::require).
+    /// [`DB::require`](crate::DB::require).
     #[inline(never)]
     pub(in crate::lsm) fn require(&self, need: Need<'_>) -> Result<()> {
-        self.env.observe(&GateEvent::Needs(need.release));
+        hooks::observe(&GateEvent::Needs(need.release));
         if self.gate.admit(&self.dir, need)? { self.write_format_marker(need) } else { Ok(()) }
     }
 
     /// Durably writes the format marker for `need`.
     fn write_format_marker(&self, need: Need<'_>) -> Result<()> {
-        planted!(self.env, "gate_mark_not_written" => return Ok(()));
+        planted!("gate_mark_not_written" => return Ok(()));
         let mut manifest = self.manifest.lock();
         self.check_running()?;
         // Check again, because another thread may have written the marker while we waited for the lock.

@@ -7,7 +7,6 @@ use super::state::Core;
 use crate::base::concat_map::ConcatMap;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
 use crate::lsm::data::manifest::read_current;
 use crate::lsm::data::table::TableInfo;
 use crate::lsm::files::file_names::{CURRENT, FileType, manifest_name};
@@ -15,7 +14,7 @@ use crate::lsm::versions::version::Version;
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-/// The outcome of [`Engine::validate_integrity`](crate::lsm::Engine::validate_integrity).
+/// The outcome of [`DB::validate_integrity`](crate::lsm::DB::validate_integrity).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct IntegrityReport {
@@ -69,7 +68,7 @@ impl fmt::Display for IntegrityReport {
     }
 }
 
-impl<E: Env> Version<E> {
+impl Version {
     /// Reads every table and referenced blob. Stops early if `check_cancelled` returns an error.
     pub(in crate::lsm) fn verify(
         &self,
@@ -99,15 +98,15 @@ impl<E: Env> Version<E> {
 }
 
 /// A running integrity check.
-pub(in crate::lsm) struct IntegrityCheck<'a, E: Env> {
-    core: &'a Core<E>,
+pub(in crate::lsm) struct IntegrityCheck<'a> {
+    core: &'a Core,
     report: IntegrityReport,
 }
 
-impl<E: Env> IntegrityCheck<'_, E> {
+impl IntegrityCheck<'_> {
     /// Checks that the directory matches the current versions, that no tables overlap illegally, and that every block
     /// is intact.
-    pub(in crate::lsm) fn run(core: &Core<E>) -> Result<IntegrityReport> {
+    pub(in crate::lsm) fn run(core: &Core) -> Result<IntegrityReport> {
         core.check_open()?;
         core.purge_obsolete();
 
@@ -119,9 +118,9 @@ impl<E: Env> IntegrityCheck<'_, E> {
         Ok(check.report)
     }
 
-    fn check_version(&mut self, version: &Version<E>) -> Result<()> {
+    fn check_version(&mut self, version: &Version) -> Result<()> {
         let core = self.core;
-        if let Some((level, a, b)) = version.overlap(&core.env) {
+        if let Some((level, a, b)) = version.overlap() {
             let message = format_args!("it overlaps with table {b} in level {level}");
             let table = version.tables().find(|(_, table)| table.info().file_no == a);
             let path = table.map_or(&*core.dir, |(_, table)| table.path());

@@ -4,7 +4,7 @@
 //! compaction ends and then stop altogether. The pacer instead expects each wait for a compaction to take a little
 //! longer than the previous one, and lowers the rate further if it is overdue.
 
-use crate::env::Mono;
+use aidb_env::Mono;
 use std::time::Duration;
 
 /// The expected wait before any has been measured.

@@ -4,34 +4,34 @@
 
 use super::state::Core;
 use crate::base::{ErrorKind, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Underway};
 use crate::lsm::config::knobs;
+use aidb_env::{Condvar, Mono, Underway};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// State shared with the WAL thread.
-pub(in crate::lsm) struct LogThread<E: Env> {
+pub(in crate::lsm) struct LogThread {
     /// Whether the WAL has grown since the thread last checked. Only changed under the state lock.
     has_grown: AtomicBool,
     /// Signaled when there may be work. Used with the state lock.
-    work: Condvar<E>,
+    work: Condvar,
     underway: Underway,
 }
 
-impl<E: Env> Default for LogThread<E> {
-    fn default() -> LogThread<E> {
-        LogThread { has_grown: AtomicBool::new(false), work: Condvar::<E>::default(), underway: Underway::default() }
+impl Default for LogThread {
+    fn default() -> LogThread {
+        LogThread { has_grown: AtomicBool::new(false), work: Condvar::default(), underway: Underway::default() }
     }
 }
 
-impl<E: Env> LogThread<E> {
+impl LogThread {
     /// Returns how long the current operation has been in flight.
     pub(in crate::lsm) fn busy_for(&self, now: Mono) -> Duration {
         self.underway.age(now)
     }
 
     /// Tells the thread that the WAL has grown.
-    pub(super) fn note_growth(&self, core: &Core<E>) {
+    pub(super) fn note_growth(&self, core: &Core) {
         let state = core.state.lock();
         self.has_grown.store(true, Ordering::Relaxed);
         drop(state);
@@ -43,7 +43,7 @@ impl<E: Env> LogThread<E> {
     }
 
     /// Runs the WAL thread until the engine stops.
-    pub(super) fn run(&self, core: &Core<E>) {
+    pub(super) fn run(&self, core: &Core) {
         while self.wait_for_growth(core) {
             let share_bytes = core.budget().map_or(usize::MAX, |budget| budget.active_memtable_bytes() as usize);
             core.chunks.prepare(core.options.memtable_bytes.min(share_bytes));
@@ -59,7 +59,7 @@ impl<E: Env> LogThread<E> {
     }
 
     /// Waits for the WAL to grow. Returns false if the thread should exit.
-    fn wait_for_growth(&self, core: &Core<E>) -> bool {
+    fn wait_for_growth(&self, core: &Core) -> bool {
         let mut state = core.state.lock();
         while !core.stopping() {
             if self.has_grown.swap(false, Ordering::Relaxed) {
@@ -72,7 +72,7 @@ impl<E: Env> LogThread<E> {
 }
 
 /// Prepares the next segment, syncs the current one and rolls over before a writer has to.
-fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
+fn work_ahead(core: &Core) -> Result<()> {
     let log = &core.log;
     core.enable_compact_wal()?;
     if log.wants_spare() && core.room().keeps_spare_segments() {
@@ -82,7 +82,7 @@ fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
     // Read `durable` first, so that it cannot be ahead of `end`.
     let durable = log.durable();
     let end = log.end();
-    if knobs::UNSYNCED_BYTES_MAX.is_reached(&core.env, end.0 - durable.0) {
+    if knobs::UNSYNCED_BYTES_MAX.is_reached(end.0 - durable.0) {
         core.check_log_result(log.sync_to(end))?;
     }
 

@@ -19,14 +19,14 @@ use super::state::Core;
 use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::release::{Need, Release};
-use crate::env::{Env, EnvCondvar};
 use crate::lsm::config::budget::Budget;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::{KeyspaceOptions, Options};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::versions::tree::TreeState;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,7 +56,7 @@ pub(in crate::lsm) struct Sizes {
 }
 
 impl Sizes {
-    pub(super) fn of<E: Env>(tree: &TreeState<E>) -> Sizes {
+    pub(super) fn of(tree: &TreeState) -> Sizes {
         let version = &tree.version;
         let tables = || version.tables().map(|(_, table)| table);
         let unpartitioned_bytes_below = unpartitioned_bytes(version.levels()[1..].iter().concat_map(|level| level));
@@ -83,7 +83,7 @@ impl Sizes {
 }
 
 /// Returns the index and filter memory used by the unpartitioned tables among `tables`.
-pub(super) fn unpartitioned_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> u64 {
+pub(super) fn unpartitioned_bytes<'t>(tables: impl IntoIterator<Item = &'t Arc<Table>>) -> u64 {
     tables.into_iter().filter(|table| !table.is_partitioned()).map(|table| table.pinned_bytes()).sum()
 }
 
@@ -196,32 +196,32 @@ impl MemoryAccount {
     }
 
     /// Returns the budget, or `None` if new tables must not be partitioned.
-    fn budget_for_partitions<E: Env>(&self, core: &Core<E>) -> Option<Budget> {
-        planted!(core.env, "memory_indexes_stay_whole" => return None);
+    fn budget_for_partitions(&self, core: &Core) -> Option<Budget> {
+        planted!("memory_indexes_stay_whole" => return None);
         // Writing a format marker takes a new MANIFEST, which could block the flush that frees a full disk.
         let is_allowed = !core.space.is_full() || core.gate.has_marker_of(PARTITIONS.release);
         if is_allowed { self.budget(&core.options) } else { None }
     }
 
     /// Sets the index size above which a new L0 table is partitioned.
-    pub(super) fn plan_l0_index<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
+    pub(super) fn plan_l0_index(&self, core: &Core, builder: &mut TableBuilder) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
-        let share = knobs::WHOLE_INDEX_BYTES.lower(&core.env, budget.unpartitioned_bytes());
+        let share = knobs::WHOLE_INDEX_BYTES.lower(budget.unpartitioned_bytes());
         builder.partition_above(share.saturating_sub(self.sizes().unpartitioned_bytes) as usize);
     }
 
     /// Sets the index size above which a new table below L0 is partitioned. `replaced_bytes` and `written_bytes` are
     /// the unpartitioned index memory in the job's inputs and in its outputs so far.
-    pub(in crate::lsm) fn plan_index_below<E: Env>(
+    pub(in crate::lsm) fn plan_index_below(
         &self,
-        core: &Core<E>,
-        builder: &mut TableBuilder<E>,
+        core: &Core,
+        builder: &mut TableBuilder,
         replaced_bytes: u64,
         written_bytes: u64,
     ) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
         let sizes = self.sizes();
-        let share = knobs::WHOLE_INDEX_BYTES.lower(&core.env, budget.unpartitioned_bytes_below());
+        let share = knobs::WHOLE_INDEX_BYTES.lower(budget.unpartitioned_bytes_below());
         let available_bytes = (share + replaced_bytes).saturating_sub(sizes.unpartitioned_bytes_below + written_bytes);
 
         // An unpartitioned builder buffers every key hash, which takes four times the memory of the final filter.
@@ -231,13 +231,13 @@ impl MemoryAccount {
     }
 
     /// Returns true if unpartitioned tables use too much of the budget and rewriting would partition them.
-    pub(super) fn wants_rewrite<E: Env>(&self, core: &Core<E>, sizes: Sizes) -> bool {
+    pub(super) fn wants_rewrite(&self, core: &Core, sizes: Sizes) -> bool {
         self.budget_for_partitions(core)
             .is_some_and(|budget| sizes.unpartitioned_bytes > budget.unpartitioned_bytes_tolerated())
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     #[inline]
     pub(in crate::lsm) fn budget(&self) -> Option<Budget> {
         self.memory.budget(&self.options)
@@ -255,7 +255,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Lets `builder` add its blocks to the cache, but only a few if nothing has been read yet, as in a bulk load.
-    pub(in crate::lsm) fn warm_cache_from(&self, builder: &mut TableBuilder<E>) {
+    pub(in crate::lsm) fn warm_cache_from(&self, builder: &mut TableBuilder) {
         builder.warm(&self.cache, if self.has_readers() { u64::MAX } else { UNREAD_CACHE_BYTES_MAX });
     }
 
@@ -269,9 +269,9 @@ impl<E: Env> Core<E> {
     }
 
     /// Finishes a table. If it is partitioned, the format marker is written first.
-    pub(in crate::lsm) fn finish_table(&self, builder: TableBuilder<E>) -> Result<TableInfo> {
+    pub(in crate::lsm) fn finish_table(&self, builder: TableBuilder) -> Result<TableInfo> {
         if builder.is_partitioned() {
-            self.env.reached("lsm.partitioned");
+            hooks::reached("lsm.partitioned");
             self.require(PARTITIONS)?;
         }
         builder.finish()

@@ -8,7 +8,7 @@
 
 use super::stall;
 use super::state::{Core, State};
-use crate::env::{Env, Mono};
+use aidb_env::{Env, Mono, hooks};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Overdraft {
     }
 
     /// Hands a commit's throttling `delay` to the caller. Returns false if the commit has to sleep itself.
-    pub(super) fn delegate_delay<E: Env>(&self, env: &E, delay: Duration) -> bool {
+    pub(super) fn delegate_delay(&self, env: &Env, delay: Duration) -> bool {
         if !self.is_allowed.load(Relaxed) {
             return false;
         }
@@ -42,21 +42,21 @@ impl Overdraft {
     }
 
     /// Lets `keyspace` exceed its immutable memtable limit. Returns false if the commit must stall instead.
-    pub(super) fn overdraw<E: Env>(&self, core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
+    pub(super) fn overdraw(&self, core: &Core, state: &State, keyspace: u32) -> bool {
         if !self.is_allowed.load(Relaxed) || core.blocking_error(state, keyspace).is_some() {
             return false;
         }
 
         if self.since.load(Relaxed) == 0 {
             self.since.store(core.env.now().0.max(1), Relaxed);
-            core.env.reached("lsm.overdrawn");
+            hooks::reached("lsm.overdrawn");
             stall::record_start(core);
         }
         true
     }
 
     /// Returns true if the default keyspace is overdrawn and background work is still able to catch up.
-    pub(in crate::lsm) fn is_overdrawn<E: Env>(&self, core: &Core<E>) -> bool {
+    pub(in crate::lsm) fn is_overdrawn(&self, core: &Core) -> bool {
         if self.since.load(Relaxed) == 0 {
             return false;
         }
@@ -78,7 +78,7 @@ impl Overdraft {
     }
 
     /// Returns how long the caller should delay new writes.
-    pub(in crate::lsm) fn write_delay<E: Env>(&self, env: &E) -> Duration {
+    pub(in crate::lsm) fn write_delay(&self, env: &Env) -> Duration {
         let until = self.delayed_until.load(Relaxed);
         if until == 0 {
             return Duration::ZERO;

@@ -15,9 +15,9 @@
 use super::state::Core;
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::Env;
 use crate::log::Lsn;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,11 +81,11 @@ impl PendingSyncs {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns the newest sequence number that readers outside transactions see.
     #[inline]
     pub(in crate::lsm) fn readable(&self) -> SeqNum {
-        planted!(self.env, "read_before_sync" => return self.visible());
+        planted!("read_before_sync" => return self.visible());
         self.pending_syncs.limit(self.visible())
     }
 
@@ -98,7 +98,7 @@ impl<E: Env> Core<E> {
         if seq <= self.pending_syncs.readable_max() {
             return Ok(());
         }
-        self.env.reached("lsm.behind_pending_sync");
+        hooks::reached("lsm.behind_pending_sync");
         self.pending_syncs.awaited_by(seq).map_or(Ok(()), |end| self.sync_commits(end))
     }
 }

@@ -25,24 +25,24 @@ use super::state::Core;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Result, report_panic};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::lsm::config::knobs;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::PREFETCHED_TOGETHER_MAX;
 use crate::lsm::versions::tree::Tree;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Mutex, hooks, threads};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Groups that have been logged but are not yet visible.
-pub(in crate::lsm) struct Pipeline<E: Env> {
-    groups: Mutex<E, Groups>,
+pub(in crate::lsm) struct Pipeline {
+    groups: Mutex<Groups>,
     /// The last sequence numbers to have entered and left the pipeline.
     entered: AtomicU64,
     exited: AtomicU64,
-    has_exited: Condvar<E>,
+    has_exited: Condvar,
 }
 
 #[derive(Default)]
@@ -59,25 +59,25 @@ struct OpenGroup {
     threads: usize,
 }
 
-impl<E: Env> Default for Pipeline<E> {
-    fn default() -> Pipeline<E> {
+impl Default for Pipeline {
+    fn default() -> Pipeline {
         Pipeline {
-            groups: Mutex::<E, _>::new(Groups::default()),
+            groups: Mutex::new(Groups::default()),
             entered: AtomicU64::new(0),
             exited: AtomicU64::new(0),
-            has_exited: Condvar::<E>::default(),
+            has_exited: Condvar::default(),
         }
     }
 }
 
-impl<E: Env> Pipeline<E> {
+impl Pipeline {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.entered.load(Ordering::Acquire) == self.exited.load(Ordering::Acquire)
     }
 
     /// Adds a group to be inserted by the given number of threads. Only the leader may call this.
-    pub(super) fn enter(&self, ticket: &Ticket<E>, threads: usize) {
+    pub(super) fn enter(&self, ticket: &Ticket, threads: usize) {
         debug_assert!(threads > 0, "a commit group needs at least one thread");
         debug_assert!(self.entered.load(Ordering::Relaxed) <= ticket.last.0, "groups enter the pipeline in log order");
 
@@ -87,16 +87,16 @@ impl<E: Env> Pipeline<E> {
 
     /// Waits for every group now in the pipeline to finish.
     #[inline]
-    pub(in crate::lsm) fn drain(&self, env: &E) {
-        planted!(env, "leader_beside_inserts" => return);
-        self.wait(env, self.entered.load(Ordering::Acquire));
+    pub(in crate::lsm) fn drain(&self) {
+        planted!("leader_beside_inserts" => return);
+        self.wait(self.entered.load(Ordering::Acquire));
     }
 
     /// Waits for the group ending at `last` to finish.
     #[inline]
-    fn wait(&self, env: &E, last: u64) {
+    fn wait(&self, last: u64) {
         let has_exited = || self.exited.load(Ordering::Acquire) >= last;
-        if has_exited() || env.spin(has_exited) {
+        if has_exited() || threads::spin(has_exited) {
             return;
         }
 
@@ -110,8 +110,8 @@ impl<E: Env> Pipeline<E> {
     /// batch is paired with the sequence number that precedes it.
     pub(super) fn insert_share<'b>(
         &self,
-        core: &Core<E>,
-        ticket: &Ticket<E>,
+        core: &Core,
+        ticket: &Ticket,
         batches: impl Iterator<Item = (SeqNum, &'b WriteBatch)>,
         on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<()> {
@@ -119,7 +119,7 @@ impl<E: Env> Pipeline<E> {
             if let Some(on_logged) = on_logged {
                 on_logged();
             }
-            core.env.race_point();
+            hooks::race_point();
             for (before, batch) in batches {
                 ticket.insert(core, before, batch);
             }
@@ -133,8 +133,8 @@ impl<E: Env> Pipeline<E> {
         report_panic(insert, on_panic);
         self.end_share(core, ticket);
 
-        planted!(core.env, "commit_returns_before_visible" => return Ok(()));
-        self.wait(&core.env, ticket.last.0);
+        planted!("commit_returns_before_visible" => return Ok(()));
+        self.wait(ticket.last.0);
         core.wake_flusher();
 
         // A group leaves without becoming visible only after a panic, which has poisoned the engine.
@@ -142,14 +142,14 @@ impl<E: Env> Pipeline<E> {
     }
 
     /// Records that this thread has finished inserting, and publishes any complete groups at the front of the pipeline.
-    fn end_share(&self, core: &Core<E>, ticket: &Ticket<E>) {
+    fn end_share(&self, core: &Core, ticket: &Ticket) {
         let mut groups = self.groups.lock();
         let index = groups.open.binary_search_by_key(&ticket.last, |group| group.last).expect("the group has entered");
         groups.open[index].threads -= 1;
         if index > 0 {
-            core.env.reached("lsm.insert_overtakes");
+            hooks::reached("lsm.insert_overtakes");
         }
-        planted!(core.env, "visible_before_earlier_group" => core.visible.store(ticket.last.0, Ordering::Release));
+        planted!("visible_before_earlier_group" => core.visible.store(ticket.last.0, Ordering::Release));
 
         let mut complete_up_to = None;
         while let Some(group) = groups.open.pop_front_if(|group| group.threads == 0) {
@@ -169,28 +169,27 @@ impl<E: Env> Pipeline<E> {
 }
 
 /// Returns true if a follower should be woken to insert `batch` itself, instead of the leader inserting it.
-pub(super) fn follower_inserts<E: Env>(env: &E, batch: &WriteBatch) -> bool {
-    knobs::FOLLOWER_INSERT_OPERATIONS.is_reached(env, batch.len())
-        || knobs::FOLLOWER_INSERT_BYTES.is_reached(env, batch.bytes())
+pub(super) fn follower_inserts(batch: &WriteBatch) -> bool {
+    knobs::FOLLOWER_INSERT_OPERATIONS.is_reached(batch.len()) || knobs::FOLLOWER_INSERT_BYTES.is_reached(batch.bytes())
 }
 
 /// The inserting threads' handle to a group in the pipeline.
 #[derive(Clone)]
-pub(super) struct Ticket<E: Env> {
+pub(super) struct Ticket {
     last: SeqNum,
     /// The default keyspace is tracked apart from the others, so that most groups need no allocation.
     has_default: bool,
-    others: SortedMap<u32, Arc<Tree<E>>>,
+    others: SortedMap<u32, Arc<Tree>>,
 }
 
-impl<E: Env> Ticket<E> {
+impl Ticket {
     /// Creates a ticket, with no keyspaces yet, for the group ending at `last`.
-    pub(super) fn new(last: SeqNum) -> Ticket<E> {
+    pub(super) fn new(last: SeqNum) -> Ticket {
         Ticket { last, has_default: false, others: SortedMap::new() }
     }
 
     /// Records that the group writes to `keyspace`, calling `tree` to look it up if necessary.
-    pub(super) fn add_keyspace(&mut self, keyspace: u32, tree: impl FnOnce() -> Arc<Tree<E>>) {
+    pub(super) fn add_keyspace(&mut self, keyspace: u32, tree: impl FnOnce() -> Arc<Tree>) {
         if keyspace == DEFAULT_KEYSPACE {
             self.has_default = true;
         } else {
@@ -209,7 +208,7 @@ impl<E: Env> Ticket<E> {
     }
 
     /// Inserts `batch`, numbering its operations from `seq + 1`.
-    fn insert(&self, core: &Core<E>, mut seq: SeqNum, batch: &WriteBatch) {
+    fn insert(&self, core: &Core, mut seq: SeqNum, batch: &WriteBatch) {
         let mut operations = batch.iter().peekable();
         // Insert consecutive entries for the same keyspace together, so that their cache misses overlap.
         let mut entries = [(&[][..], Tag::seek(seq), &[][..]); PREFETCHED_TOGETHER_MAX];
@@ -223,13 +222,13 @@ impl<E: Env> Ticket<E> {
                 len += 1;
             }
 
-            tree.load(&core.env).memtable.insert_shared(&entries[..len], &|| core.env.relax());
+            tree.load().memtable.insert_shared(&entries[..len], &|| threads::relax());
             if tree.dead.is_watched() {
                 for (key, tag, _) in &entries[..len] {
                     tree.dead.remove_key(key, tag.kind());
                 }
             }
-            core.env.yield_point();
+            hooks::yield_point();
         }
     }
 }

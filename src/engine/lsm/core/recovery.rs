@@ -35,11 +35,11 @@ use super::stall::WriteStall;
 use super::state::{Core, State, whole};
 use super::tree_index::TreeIndex;
 use crate::base::concat_map::ConcatMap;
+use crate::base::file_check::hold_and_lock;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::logging;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Disk, Env, Mutex, hold_and_lock, memory_limit};
 use crate::log::compact::Layout;
 use crate::log::knobs as log_knobs;
 use crate::log::{Frame, Log, LogOptions, Lsn};
@@ -68,14 +68,15 @@ use crate::lsm::versions::tree::{
     ActiveMemtable, CommitPosition, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
 };
 use crate::lsm::versions::version::{Edits, ReplayedTree, TableMap, Version};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, DirLock, Env, Mutex, hooks, memory_limit};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 /// Opens `dir` without starting threads.
-pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<E>> {
+pub(in crate::lsm) fn open(env: Env, dir: &Path, options: Options) -> Result<Core> {
     options.validate()?;
     let dir = &*env.disk().absolute(dir);
     let (env, dir_lock) = lock(&env, dir, &options)?;
@@ -83,7 +84,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let mut durable = found.read_manifest(&env, &options)?;
     durable.trees.retain(|id, tree| tree.name != staged_name(*id));
     if let Some(marker) = &durable.marker {
-        env.observe(&GateEvent::FoundMark(marker.need(dir)?.release));
+        hooks::observe(&GateEvent::FoundMark(marker.need(dir)?.release));
     }
 
     let gate = Gate::open(dir, durable.marker.as_ref(), options.compatible_with)?;
@@ -104,7 +105,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     }
 
     let manifest_no = durable.next_file.max(found.next_number());
-    planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
+    planted!("file_number_reused" => let manifest_no = durable.next_file);
     let live: SortedSet<_> = durable.trees.values().concat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
     let layout = if durable.has_compact_wal { Layout::Compact } else { Layout::Full };
@@ -115,7 +116,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let (log, mut replayed, recovery) = replay_log(&env, dir, &within_budget, layout, &durable)
         .map_err(|error| if error.lacks_way_out() { error.with_way_out(WAY_OUT, false) } else { error })?;
     gate.set_marks_compact_wal(log.has_compact_segments());
-    let trees = replayed.join(&env, durable.trees, versions, &within_budget);
+    let trees = replayed.join(durable.trees, versions, &within_budget);
     if !options.wal && trees.len() > 1 {
         return Err(no_log_for_keyspaces());
     }
@@ -138,7 +139,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         mark: gate.with_wal_marker(gate.marker()),
     };
 
-    planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
+    planted!("orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
     pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
     let space = SpaceMonitor::open(&env, dir);
     let keys = options.encryption.as_ref();
@@ -163,7 +164,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     space.reserve.cover(manifest.bytes());
     space.reserve.fill();
     let last_seq = replayed.last_seq;
-    planted!(env, "seq_reused_after_recovery" => let last_seq = durable.position.seq);
+    planted!("seq_reused_after_recovery" => let last_seq = durable.position.seq);
     let dir_locks = pair.into_iter().map(|pair| pair.lock).chain([dir_lock]).collect();
     let had_records = replayed.last_seq > durable.position.seq;
     let log_end = if had_records { log.position().0 } else { durable.position.lsn };
@@ -189,11 +190,11 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
 }
 
 /// Locks `dir`, and returns the environment that holds it.
-pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Result<(E, <E::Disk as Disk>::DirLock)> {
+pub(in crate::lsm) fn lock(env: &Env, dir: &Path, options: &Options) -> Result<(Env, DirLock)> {
     if options.create_if_missing {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     }
-    planted!(env, "directory_not_held" => return Ok((env.clone(), hold_and_lock(env, dir)?.1)));
+    planted!("directory_not_held" => return Ok((env.clone(), hold_and_lock(env, dir)?.1)));
     hold_and_lock(env, dir)
 }
 
@@ -269,25 +270,25 @@ struct DirListing {
 }
 
 /// Callbacks that look up already open files by number.
-pub(in crate::lsm) struct Known<'a, E: Env> {
-    pub(in crate::lsm) table: &'a dyn Fn(u64) -> Option<Arc<Table<E>>>,
-    pub(in crate::lsm) values: &'a dyn Fn(u64) -> Option<Arc<ValueFile<E>>>,
+pub(in crate::lsm) struct Known<'a> {
+    pub(in crate::lsm) table: &'a dyn Fn(u64) -> Option<Arc<Table>>,
+    pub(in crate::lsm) values: &'a dyn Fn(u64) -> Option<Arc<ValueFile>>,
 }
 
-impl<E: Env> Default for Known<'_, E> {
+impl Default for Known<'_> {
     fn default() -> Self {
         Known { table: &|_| None, values: &|_| None }
     }
 }
 
 impl DirListing {
-    fn new<E: Env>(env: &E, dir: &Path) -> Result<DirListing> {
+    fn new(env: &Env, dir: &Path) -> Result<DirListing> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).collect();
         let kinds = files.iter().map(|entry| FileType::parse(&entry.name)).collect();
         let table_bytes =
-            |entry: &&crate::env::DirEntry| FileType::parse(&entry.name).table().map(|number| (number, entry.bytes));
-        let value_bytes = |entry: &&crate::env::DirEntry| match FileType::parse(&entry.name) {
+            |entry: &&aidb_env::DirEntry| FileType::parse(&entry.name).table().map(|number| (number, entry.bytes));
+        let value_bytes = |entry: &&aidb_env::DirEntry| match FileType::parse(&entry.name) {
             FileType::Values(number) => Some((number, entry.bytes)),
             _ => None,
         };
@@ -297,7 +298,7 @@ impl DirListing {
 }
 
 impl<'a> Found<'a> {
-    pub(in crate::lsm) fn list<E: Env>(env: &E, dir: &'a Path) -> Result<Found<'a>> {
+    pub(in crate::lsm) fn list(env: &Env, dir: &'a Path) -> Result<Found<'a>> {
         Ok(Found { dir, main: DirListing::new(env, dir)?, cold: None })
     }
 
@@ -306,7 +307,7 @@ impl<'a> Found<'a> {
     }
 
     /// Lists the cold directory too.
-    pub(in crate::lsm) fn list_cold<E: Env>(&mut self, env: &E, dir: PathBuf) -> Result<()> {
+    pub(in crate::lsm) fn list_cold(&mut self, env: &Env, dir: PathBuf) -> Result<()> {
         let listing = DirListing::new(env, &dir)?;
         // Refuse to create a new database here, because it would delete these tables as orphans.
         if let Some(number) = listing.bytes.keys().next()
@@ -334,7 +335,7 @@ impl<'a> Found<'a> {
         (table_path(dir, number), listing.bytes.get(&number).copied())
     }
 
-    pub(in crate::lsm) fn read_manifest<E: Env>(&self, env: &E, options: &Options) -> Result<ManifestContents> {
+    pub(in crate::lsm) fn read_manifest(&self, env: &Env, options: &Options) -> Result<ManifestContents> {
         if self.main.kinds.contains(&FileType::Incomplete) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
@@ -416,14 +417,14 @@ impl<'a> Found<'a> {
     }
 
     /// Opens the tree's tables and blob files, reusing any that `known` already has open.
-    pub(in crate::lsm) fn open_tree<E: Env>(
+    pub(in crate::lsm) fn open_tree(
         &self,
-        env: &E,
+        env: &Env,
         options: &Options,
         cache: &BlockCache,
         tree: &ReplayedTree,
-        known: &Known<'_, E>,
-    ) -> Result<Version<E>> {
+        known: &Known<'_>,
+    ) -> Result<Version> {
         let version = self.open_tables(env, options, cache, &tree.tables, known.table)?;
         let mut files = Vec::new();
         for info in tree.values.values() {
@@ -457,20 +458,20 @@ impl<'a> Found<'a> {
             }
             files.push(file);
         }
-        let with_values = version.with_values(env, &files);
+        let with_values = version.with_values(&files);
         with_values.map_err(|(file_no, reason)| Error::corruption(&value_path(self.dir, file_no), 0, reason))
     }
 
-    fn open_tables<E: Env>(
+    fn open_tables(
         &self,
-        env: &E,
+        env: &Env,
         options: &Options,
         cache: &BlockCache,
         tables: &TableMap,
-        known: &dyn Fn(u64) -> Option<Arc<Table<E>>>,
-    ) -> Result<Version<E>> {
+        known: &dyn Fn(u64) -> Option<Arc<Table>>,
+    ) -> Result<Version> {
         let deepest = tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
-        let mut levels: Vec<Vec<Arc<Table<E>>>> = (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
+        let mut levels: Vec<Vec<Arc<Table>>> = (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
         for (number, (level, info)) in tables {
             let (path, size_on_disk) = self.table(*number, info.is_cold);
             match size_on_disk {
@@ -496,8 +497,8 @@ impl<'a> Found<'a> {
             levels[*level].push(table);
         }
 
-        let version = Version::sorted(env, levels);
-        match version.overlap(env) {
+        let version = Version::sorted(levels);
+        match version.overlap() {
             None => Ok(version),
             Some((level, a, b)) => {
                 let reason = format_args!("it overlaps with table {b} in level {level}");
@@ -527,9 +528,9 @@ impl<'a> Found<'a> {
     }
 
     /// Deletes the [`orphans`](Self::orphans). Failures are retried on the next open.
-    pub(in crate::lsm) fn remove_orphans<E: Env>(&self, env: &E, live: &SortedSet<(u64, bool)>, manifest_no: u64) {
+    pub(in crate::lsm) fn remove_orphans(&self, env: &Env, live: &SortedSet<(u64, bool)>, manifest_no: u64) {
         for path in self.orphans(live, manifest_no) {
-            env.reached("lsm.orphan_removed");
+            hooks::reached("lsm.orphan_removed");
             if let Err(error) = env.disk().remove(&path) {
                 logging::warn!(path = %path.display(), %error, "cannot remove an orphan");
             }
@@ -582,25 +583,25 @@ struct ReplayedMemtables {
 /// The memory that a process needs besides the replayed data.
 const PROCESS_BYTES_MIN: usize = 10 << 20;
 
-fn replay_log<E: Env>(
-    env: &E,
+fn replay_log(
+    env: &Env,
     dir: &Path,
     options: &Options,
     layout: Layout,
     durable: &ManifestContents,
-) -> Result<(Log<E>, Replayed, RecoveryReport)> {
+) -> Result<(Log, Replayed, RecoveryReport)> {
     let wal_dir = dir.join(WAL_DIR);
     let segment_bytes = options.wal_segment_bytes;
     let keys = options.encryption.clone();
     // A flush frees a memtable's worth of segments at once, so keep them for the next memtable to reuse. Allow half
     // as many again, because some spares may be left over.
     let spare_segments =
-        knobs::SPARE_SEGMENTS_MAX.cap(env, options.memtable_bytes as u64 / segment_bytes * 3 / 2).max(1) as usize;
-    let buffer_bytes = log_knobs::BUFFER_BYTES.get(env);
+        knobs::SPARE_SEGMENTS_MAX.cap(options.memtable_bytes as u64 / segment_bytes * 3 / 2).max(1) as usize;
+    let buffer_bytes = log_knobs::BUFFER_BYTES.get();
     let log_options = LogOptions {
         segment_bytes,
         spare_segments,
-        joined_bytes: log_knobs::JOINED_BYTES.get(env),
+        joined_bytes: log_knobs::JOINED_BYTES.get(),
         keys,
         buffer_bytes,
         durable_end: durable.required_wal_end(),
@@ -608,7 +609,7 @@ fn replay_log<E: Env>(
         ..LogOptions::default()
     };
 
-    let mut replayed = Replayed::new(env, durable);
+    let mut replayed = Replayed::new(durable);
     let mut replay = |frame: Frame<'_>| replayed.apply(env, frame, options, &wal_dir);
     let (log, report) = Log::open_with_layout(env.clone(), &wal_dir, log_options, layout, &mut replay)?;
     let from = durable.position.lsn;
@@ -618,7 +619,7 @@ fn replay_log<E: Env>(
     }
     replayed.check_complete(&wal_dir, report.end)?;
     if replayed.last_seq > durable.position.seq {
-        env.reached("lsm.wal_replayed");
+        hooks::reached("lsm.wal_replayed");
     }
 
     let recovery = RecoveryReport {
@@ -632,10 +633,10 @@ fn replay_log<E: Env>(
 
 impl Replayed {
     /// Prepares to replay the WAL from the position recorded in `durable`.
-    pub(in crate::lsm) fn new<E: Env>(env: &E, durable: &ManifestContents) -> Replayed {
+    pub(in crate::lsm) fn new(durable: &ManifestContents) -> Replayed {
         let memtables = |tree: &ReplayedTree| {
             let flushed = tree.flushed;
-            planted!(env, "keyspace_replayed_from_another" => let flushed = durable.trees[&DEFAULT_KEYSPACE].flushed);
+            planted!("keyspace_replayed_from_another" => let flushed = durable.trees[&DEFAULT_KEYSPACE].flushed);
             ReplayedMemtables {
                 flushed,
                 newest: tree.tables.values().map(|(_, info)| info.seq_max).max().unwrap_or_default(),
@@ -662,20 +663,20 @@ impl Replayed {
     }
 
     /// Replays one WAL frame, skipping operations that were already flushed.
-    pub(in crate::lsm) fn apply<E: Env>(
+    pub(in crate::lsm) fn apply(
         &mut self,
-        env: &E,
+        env: &Env,
         frame: Frame<'_>,
         options: &Options,
         wal_dir: &Path,
     ) -> Result<()> {
-        planted!(env, "wal_shared_frame_skipped" => if frame.lsn < self.from { return Ok(()) });
+        planted!("wal_shared_frame_skipped" => if frame.lsn < self.from { return Ok(()) });
         if frame.end <= self.from {
             return Ok(());
         }
         self.end = frame.end;
         self.unchecked_bytes += frame.payload.len();
-        if options.memory_bytes.is_some() && knobs::REPLAY_CHECK_BYTES.is_reached(env, self.unchecked_bytes) {
+        if options.memory_bytes.is_some() && knobs::REPLAY_CHECK_BYTES.is_reached(self.unchecked_bytes) {
             self.unchecked_bytes = 0;
             self.check_memory(env, frame.payload.len(), wal_dir)?;
         }
@@ -683,14 +684,14 @@ impl Replayed {
         for record in records_of(frame) {
             let (frame, record) = record.map_err(|reason| Error::corruption(wal_dir, frame.lsn.0, reason))?;
             if frame.lsn >= self.from {
-                self.apply_record(env, frame, record, options, wal_dir)?;
+                self.apply_record(frame, record, options, wal_dir)?;
             }
         }
         Ok(())
     }
 
     /// Fails if replaying another frame would get the process killed, which happens after its limit has been lowered.
-    fn check_memory<E: Env>(&self, env: &E, frame_bytes: usize, wal_dir: &Path) -> Result<()> {
+    fn check_memory(&self, env: &Env, frame_bytes: usize, wal_dir: &Path) -> Result<()> {
         let Some(limit) = *self.container_bytes.get_or_init(|| memory_limit::container_bytes(env)) else {
             return Ok(());
         };
@@ -709,14 +710,7 @@ impl Replayed {
         )))
     }
 
-    fn apply_record<E: Env>(
-        &mut self,
-        env: &E,
-        frame: Frame<'_>,
-        record: Record<'_>,
-        options: &Options,
-        wal_dir: &Path,
-    ) -> Result<()> {
+    fn apply_record(&mut self, frame: Frame<'_>, record: Record<'_>, options: &Options, wal_dir: &Path) -> Result<()> {
         let lsn = frame.lsn;
         let corruption = |reason: &str| Error::corruption(wal_dir, lsn.0, reason);
         if record.first.0 != self.last_seq.0 + 1 {
@@ -754,10 +748,10 @@ impl Replayed {
                 self.clock.get_or_insert(Reading::begin(frame.ts));
             }
 
-            planted!(env, "range_delete_not_replayed" => if operation.kind == ValueKind::RangeDelete { continue });
+            planted!("range_delete_not_replayed" => if operation.kind == ValueKind::RangeDelete { continue });
             if self.last_seq > tree.flushed {
                 let full = tree.full.len();
-                let memtable = tree.memtable(env, begin, options);
+                let memtable = tree.memtable(begin, options);
                 memtable.entries.insert(operation.key, Tag::new(self.last_seq, operation.kind), operation.value);
                 self.switches += tree.full.len() - full;
             }
@@ -791,17 +785,16 @@ impl Replayed {
 
     /// Builds each tree from its replayed memtables and its tables. Frames applied later still go to the same
     /// memtables, until one fills up.
-    pub(in crate::lsm) fn join<E: Env>(
+    pub(in crate::lsm) fn join(
         &mut self,
-        env: &E,
         durable: SortedMap<u32, ReplayedTree>,
-        mut versions: SortedMap<u32, Version<E>>,
+        mut versions: SortedMap<u32, Version>,
         options: &Options,
-    ) -> SortedMap<u32, TreeState<E>> {
+    ) -> SortedMap<u32, TreeState> {
         let join = |(keyspace, tree): (u32, ReplayedTree)| {
             let version = versions.remove(&keyspace).expect("each tree's tables were opened");
             let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
-            let empty = || ActiveMemtable::new(env, options.memtable_bytes);
+            let empty = || ActiveMemtable::new(options.memtable_bytes);
             let memtable = memtables.active.get_or_insert_with(empty).clone();
             let ReplayedTree { name, flushed, merge_operator, .. } = tree;
             let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full.clone() };
@@ -813,7 +806,7 @@ impl Replayed {
 
 impl ReplayedMemtables {
     /// Returns the memtable for the record starting at `begin`. A record is never split across memtables.
-    fn memtable<E: Env>(&mut self, env: &E, begin: CommitPosition, options: &Options) -> &ActiveMemtable {
+    fn memtable(&mut self, begin: CommitPosition, options: &Options) -> &ActiveMemtable {
         let fits = |active: &ActiveMemtable| {
             active.entries.bytes() < options.memtable_bytes || self.last_record == Some(begin)
         };
@@ -821,37 +814,37 @@ impl ReplayedMemtables {
             self.full.push_back(Arc::new(full.freeze(begin)));
         }
         self.last_record = Some(begin);
-        let active = self.active.get_or_insert_with(|| ActiveMemtable::new(env, options.memtable_bytes));
+        let active = self.active.get_or_insert_with(|| ActiveMemtable::new(options.memtable_bytes));
         active.begin_at(begin);
         active
     }
 }
 
 /// The components from which [`Core`] is assembled.
-struct Parts<'a, E: Env> {
-    env: E,
+struct Parts<'a> {
+    env: Env,
     dir: &'a Path,
     options: Options,
-    dir_locks: Vec<<E::Disk as Disk>::DirLock>,
+    dir_locks: Vec<DirLock>,
     cache: BlockCache,
-    trees: SortedMap<u32, TreeState<E>>,
+    trees: SortedMap<u32, TreeState>,
     clock: Arc<Clock>,
-    log: Log<E>,
+    log: Log,
     unlogged: Option<Lsn>,
-    manifest: Manifest<E>,
-    space: SpaceMonitor<E>,
-    events: Events<E>,
+    manifest: Manifest,
+    space: SpaceMonitor,
+    events: Events,
     gate: Gate,
     recovery: RecoveryReport,
     inherited_seq: SeqNum,
 }
 
-impl<E: Env> Parts<'_, E> {
-    fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core<E> {
+impl Parts<'_> {
+    fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core {
         // With an inherited MANIFEST, make the first commit write an edit, so that the MANIFEST is replaced before the
         // WAL grows.
         let is_settled = self.manifest.orphans().is_none();
-        let leader = Leader::new(&self.env, &self.trees, &self.log, last_seq, is_settled);
+        let leader = Leader::new(&self.trees, &self.log, last_seq, is_settled);
 
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("the default keyspace always exists").tree);
         let mut index = TreeIndex::default();
@@ -884,7 +877,7 @@ impl<E: Env> Parts<'_, E> {
         let expiry_timer = Arc::new(super::watch::ExpiryTimer::new(self.env.clone(), Arc::clone(&self.clock)));
         let limiter = RateLimiter::new(&self.env, self.options.background_bytes_per_second);
         Core {
-            forks: self.env.forks(),
+            forks: aidb_env::forks(),
             env: self.env,
             dir: PathBuf::from(self.dir),
             options: self.options,
@@ -924,15 +917,15 @@ impl<E: Env> Parts<'_, E> {
             prefix_filters: SortedMap::new(),
             identity: Arc::default(),
             tree,
-            queue: Mutex::<E, _>::new(CommitQueue::default()),
-            leader: Mutex::<E, _>::new(leader),
+            queue: Mutex::new(CommitQueue::default()),
+            leader: Mutex::new(leader),
             pipeline: Pipeline::default(),
-            manifest: Mutex::<E, _>::new(self.manifest),
-            state: Mutex::<E, _>::new(state),
-            work: Condvar::<E>::default(),
+            manifest: Mutex::new(self.manifest),
+            state: Mutex::new(state),
+            work: Condvar::default(),
             log_thread: LogThread::default(),
-            progress: Condvar::<E>::default(),
-            dir_locks: Mutex::<E, _>::new(self.dir_locks),
+            progress: Condvar::default(),
+            dir_locks: Mutex::new(self.dir_locks),
         }
     }
 }

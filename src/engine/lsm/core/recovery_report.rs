@@ -4,7 +4,7 @@ use crate::base::logging;
 use std::path::Path;
 
 /// What opening the database found in its write-ahead log (WAL); see
-/// [`Engine::recovery_report`](crate::Engine::recovery_report).
+/// [`DB::recovery_report`](crate::DB::recovery_report).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveryReport {

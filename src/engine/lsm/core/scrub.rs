@@ -18,7 +18,6 @@ use super::state::Core;
 use crate::base::key::SeqNum;
 use crate::base::logging;
 use crate::base::{Error, Result};
-use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, Mono, OpenMode, insist, read_file, write_file_atomic};
 use crate::log::Log;
 use crate::log::scrub::Pace;
 use crate::lsm::config::knobs;
@@ -27,7 +26,8 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::corruption::CorruptionFlag;
 use crate::lsm::files::file_names::{SCRUB, manifest_name};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Env, File, Mono, OpenMode, insist, read_file, write_file_atomic};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -45,7 +45,7 @@ const RECHECK_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 /// Delay between opening and the first pass, unless the scrub interval is shorter.
 const STARTUP_DELAY: Duration = Duration::from_secs(60);
 
-/// The state of the scrub; see [`Engine::scrub_status`](crate::Engine::scrub_status).
+/// The state of the scrub; see [`DB::scrub_status`](crate::DB::scrub_status).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStatus {
@@ -58,13 +58,13 @@ pub struct ScrubStatus {
 }
 
 /// State shared with the scrub thread.
-pub(in crate::lsm) struct Scrub<E: Env> {
+pub(in crate::lsm) struct Scrub {
     /// The scrub interval in milliseconds, or 0 if scrubbing is disabled.
     interval_ms: AtomicU64,
     /// Wakes the scrub thread. Initialized when the thread starts, and used with the state lock.
-    changed: OnceLock<Condvar<E>>,
+    changed: OnceLock<Condvar>,
     /// An additional log to scrub, such as the Raft log.
-    other_log: OnceLock<Log<E>>,
+    other_log: OnceLock<Log>,
     /// Whether the application monitors I/O age, which enables disk probes.
     is_probing: AtomicBool,
     is_running: AtomicBool,
@@ -72,7 +72,7 @@ pub(in crate::lsm) struct Scrub<E: Env> {
     ended_ms: AtomicU64,
 }
 
-impl<E: Env> Default for Scrub<E> {
+impl Default for Scrub {
     fn default() -> Self {
         let [interval_ms, bytes, ended_ms] = Default::default();
         Scrub {
@@ -114,14 +114,14 @@ impl Progress {
 }
 
 /// An immutable table or blob file.
-pub(in crate::lsm) enum DataFile<E: Env> {
-    Table(Arc<Table<E>>),
-    Values(Arc<ValueFile<E>>),
+pub(in crate::lsm) enum DataFile {
+    Table(Arc<Table>),
+    Values(Arc<ValueFile>),
 }
 
-impl<E: Env> DataFile<E> {
+impl DataFile {
     /// Returns the current files of all keyspaces.
-    pub(in crate::lsm) fn all(core: &Core<E>) -> Vec<DataFile<E>> {
+    pub(in crate::lsm) fn all(core: &Core) -> Vec<DataFile> {
         let mut files = Vec::new();
         for version in core.versions() {
             files.extend(version.tables().map(|(_, table)| DataFile::Table(Arc::clone(table))));
@@ -131,7 +131,7 @@ impl<E: Env> DataFile<E> {
     }
 
     /// Returns the live files that are flagged as corrupt.
-    pub(in crate::lsm) fn damaged(core: &Core<E>) -> Vec<DataFile<E>> {
+    pub(in crate::lsm) fn damaged(core: &Core) -> Vec<DataFile> {
         if core.cache.damage().is_zero() {
             return Vec::new();
         }
@@ -152,7 +152,7 @@ impl<E: Env> DataFile<E> {
         }
     }
 
-    pub(super) fn handle(&self) -> &<E::Disk as Disk>::File {
+    pub(super) fn handle(&self) -> &File {
         match self {
             DataFile::Table(table) => &table.file,
             DataFile::Values(file) => &file.file,
@@ -166,7 +166,7 @@ impl<E: Env> DataFile<E> {
         }
     }
 
-    fn verify(&self, env: &E, pace: Pace<'_>) -> Result<()> {
+    fn verify(&self, env: &Env, pace: Pace<'_>) -> Result<()> {
         let (path, bytes) = self.path_and_bytes();
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Error::corruption(path, 0, "the file is missing"),
@@ -197,7 +197,7 @@ impl<E: Env> DataFile<E> {
     }
 }
 
-impl<E: Env> Scrub<E> {
+impl Scrub {
     pub(in crate::lsm) fn status(&self) -> ScrubStatus {
         let ended_seconds = Some(self.ended_ms.load(Relaxed) / 1000).filter(|seconds| *seconds != 0);
         ScrubStatus { is_running: self.is_running.load(Relaxed), bytes: self.bytes.load(Relaxed), ended_seconds }
@@ -210,7 +210,7 @@ impl<E: Env> Scrub<E> {
     }
 
     /// Adds `log` to every scrub pass.
-    pub(in crate::lsm) fn add_log(&self, log: Log<E>) {
+    pub(in crate::lsm) fn add_log(&self, log: Log) {
         self.other_log.get_or_init(|| log);
     }
 
@@ -221,9 +221,9 @@ impl<E: Env> Scrub<E> {
 
     /// Starts the scrub thread, or wakes it if it is already running.
     #[inline(never)]
-    pub(in crate::lsm) fn start(&self, core: &Arc<Core<E>>) -> Result<()> {
+    pub(in crate::lsm) fn start(&self, core: &Arc<Core>) -> Result<()> {
         let mut state = core.state.lock();
-        if !core.stopping() && self.changed.set(Condvar::<E>::default()).is_ok() {
+        if !core.stopping() && self.changed.set(Condvar::default()).is_ok() {
             let thread_core = Arc::clone(core);
             let thread = core.env.spawn("aidb-scrub", move || Scrubber::resume(&thread_core).run());
             state.threads.push(thread.map_err(|error| Error::io("start a thread for", &core.dir, error))?);
@@ -241,14 +241,14 @@ impl<E: Env> Scrub<E> {
 
     /// Verifies `files` on the calling thread, at the maximum scrub rate.
     #[inline(never)]
-    pub(in crate::lsm) fn check_again(&self, core: &Core<E>, files: Vec<DataFile<E>>) {
+    pub(in crate::lsm) fn check_again(&self, core: &Core, files: Vec<DataFile>) {
         for file in files {
             self.check_file(core, &file, BYTES_PER_SECOND_MAX);
         }
     }
 
     /// Reads a file at `rate` bytes per second, and sets or clears its corruption flag.
-    fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
+    fn check_file(&self, core: &Core, file: &DataFile, rate: u64) {
         let was_flagged = file.corruption().get().is_some();
         let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
         // No eviction callback is needed, because `verify` evicts the file itself.
@@ -263,17 +263,17 @@ impl<E: Env> Scrub<E> {
 
     /// Counts `bytes` as read, and sleeps as needed to stay within `rate` bytes per second. Fails if the engine is
     /// stopping.
-    fn pace(&self, core: &Core<E>, bytes: u64, rate: u64) -> Result<()> {
+    fn pace(&self, core: &Core, bytes: u64, rate: u64) -> Result<()> {
         let bytes_before = self.bytes.fetch_add(bytes, Relaxed);
-        let step_bytes = knobs::SCRUB_STEP_BYTES.get(&core.env);
+        let step_bytes = knobs::SCRUB_STEP_BYTES.get();
         let steps = (bytes_before % step_bytes + bytes) / step_bytes;
-        if knobs::SCRUB_STEP_BYTES.record(&core.env, steps > 0) {
+        if knobs::SCRUB_STEP_BYTES.record(steps > 0) {
             self.sleep(core, Duration::from_micros(steps * step_bytes * 1_000_000 / rate));
         }
         if core.stopping() { Err(Error::closed()) } else { Ok(()) }
     }
 
-    fn sleep(&self, core: &Core<E>, time: Duration) {
+    fn sleep(&self, core: &Core, time: Duration) {
         let mut state = core.state.lock();
         if !core.stopping() {
             self.changed.get().expect("set before the thread started").wait_for(&mut state, time);
@@ -282,8 +282,8 @@ impl<E: Env> Scrub<E> {
 }
 
 /// The scrub thread's private state.
-struct Scrubber<'a, E: Env> {
-    core: &'a Core<E>,
+struct Scrubber<'a> {
+    core: &'a Core,
     /// Path to the `SCRUB` file, whose current contents are `stored`.
     path: PathBuf,
     stored: Progress,
@@ -297,9 +297,9 @@ struct Scrubber<'a, E: Env> {
     probed_seq: SeqNum,
 }
 
-impl<'a, E: Env> Scrubber<'a, E> {
+impl<'a> Scrubber<'a> {
     /// Loads the saved progress and rechecks the files that were corrupt before the restart.
-    fn resume(core: &'a Core<E>) -> Scrubber<'a, E> {
+    fn resume(core: &'a Core) -> Scrubber<'a> {
         let path = core.dir.join(SCRUB);
         let started_at = core.env.now();
         let stored = match read_file(core.env.disk(), &path) {
@@ -349,7 +349,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
 
     fn begin_pass_if_due(&mut self, interval: Duration) {
         let core = self.core;
-        planted!(core.env, "scrub_never_starts" => return);
+        planted!("scrub_never_starts" => return);
         let now_ms = core.env.wall().0 / 1000;
         let since_last = Duration::from_millis(now_ms.abs_diff(self.progress.started_ms));
         let is_due = since_last >= interval && core.env.now().since(self.started_at) >= STARTUP_DELAY.min(interval / 2);
@@ -366,7 +366,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
         // Aim to finish the pass in half the scrub interval.
         let rate = (2 * bytes / interval.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
-        let until = core.env.now().after(knobs::SCRUB_SLICE.get(&core.env));
+        let until = core.env.now().after(knobs::SCRUB_SLICE.get());
 
         while let Some(file) = self.next_file() {
             core.scrub.check_file(core, &file, rate);
@@ -374,7 +374,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
                 return;
             }
             self.progress.remaining.start = file.number() + 1;
-            if knobs::SCRUB_SLICE.record(&core.env, core.env.now() >= until) {
+            if knobs::SCRUB_SLICE.record(core.env.now() >= until) {
                 return;
             }
         }
@@ -393,7 +393,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
     }
 
     /// Returns the next file to verify in this pass.
-    fn next_file(&self) -> Option<DataFile<E>> {
+    fn next_file(&self) -> Option<DataFile> {
         // Exclude the last number, which represents the MANIFEST and logs.
         let numbers = self.progress.remaining.start..self.progress.remaining.end - 1;
         let unread = DataFile::all(self.core).into_iter().filter(|file| numbers.contains(&file.number()));

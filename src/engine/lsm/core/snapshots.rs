@@ -10,41 +10,41 @@
 //!   and tables that were current before the compaction finished.
 
 use crate::base::key::SeqNum;
-use crate::env::{Env, Mutex};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::SuperVersion;
+use aidb_env::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Tracks an engine's live snapshots.
-pub(in crate::lsm) struct SnapshotRegistry<E: Env>(Mutex<E, RegistryState<E>>);
+pub(in crate::lsm) struct SnapshotRegistry(Mutex<RegistryState>);
 
-struct RegistryState<E: Env> {
+struct RegistryState {
     /// Keyed by sequence number and by how many filtering compactions had finished when the snapshot was taken.
-    held: BTreeMap<(SeqNum, u64), Arc<Held<E>>>,
+    held: BTreeMap<(SeqNum, u64), Arc<Held>>,
     filtered: u64,
 }
 
 /// State shared by all snapshots at one sequence number.
-pub(in crate::lsm) struct Held<E: Env> {
+pub(in crate::lsm) struct Held {
     /// The TTL clock reading of the earliest of these snapshots.
     time: u64,
     holders: AtomicU64,
     /// Old super-versions, pinned because a compaction filter has since removed entries that these snapshots see.
-    pinned: Mutex<E, Vec<PinnedVersion<E>>>,
+    pinned: Mutex<Vec<PinnedVersion>>,
     has_pinned: AtomicBool,
 }
 
 /// A keyspace ID and its pinned super-version (memtables and tables).
-type PinnedVersion<E> = (u32, Arc<SuperVersion<E>>);
+type PinnedVersion = (u32, Arc<SuperVersion>);
 
-impl<E: Env> Held<E> {
-    fn new(time: u64) -> Arc<Held<E>> {
+impl Held {
+    fn new(time: u64) -> Arc<Held> {
         let holders = AtomicU64::new(0);
         let has_pinned = AtomicBool::new(false);
-        Arc::new(Held { time, holders, pinned: Mutex::<E, _>::new(Vec::new()), has_pinned })
+        Arc::new(Held { time, holders, pinned: Mutex::new(Vec::new()), has_pinned })
     }
 
     /// Increments the snapshot count.
@@ -62,7 +62,7 @@ impl<E: Env> Held<E> {
     }
 
     /// Pins `before`, unless an older super-version is already pinned for `keyspace`.
-    fn pin(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
+    fn pin(&self, keyspace: u32, before: &Arc<SuperVersion>) {
         let mut pinned = self.pinned.lock();
         if pinned.iter().all(|(id, _)| *id != keyspace) {
             pinned.push((keyspace, Arc::clone(before)));
@@ -71,7 +71,7 @@ impl<E: Env> Held<E> {
     }
 
     /// Returns the super-version that these snapshots must use to read `tree`.
-    pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
+    pub(in crate::lsm) fn current(&self, tree: &Tree) -> Arc<SuperVersion> {
         // Load the current super-version before checking `has_pinned`, because the old one is saved before the new one
         // is published.
         let current = tree.current();
@@ -83,13 +83,13 @@ impl<E: Env> Held<E> {
     }
 }
 
-impl<E: Env> SnapshotRegistry<E> {
-    pub(in crate::lsm) fn new() -> SnapshotRegistry<E> {
-        SnapshotRegistry(Mutex::<E, _>::new(RegistryState { held: BTreeMap::new(), filtered: 0 }))
+impl SnapshotRegistry {
+    pub(in crate::lsm) fn new() -> SnapshotRegistry {
+        SnapshotRegistry(Mutex::new(RegistryState { held: BTreeMap::new(), filtered: 0 }))
     }
 
     /// Registers a snapshot at the read point that `now` returns. `now` is called under the registry lock.
-    pub(in crate::lsm) fn register(&self, now: impl FnOnce() -> ReadPoint) -> (ReadPoint, Arc<Held<E>>) {
+    pub(in crate::lsm) fn register(&self, now: impl FnOnce() -> ReadPoint) -> (ReadPoint, Arc<Held>) {
         let mut state = self.0.lock();
         let at = now();
         let key = (at.seq, state.filtered);
@@ -141,7 +141,7 @@ impl<E: Env> SnapshotRegistry<E> {
         &self,
         after: SeqNum,
         keyspace: u32,
-        before: &Arc<SuperVersion<E>>,
+        before: &Arc<SuperVersion>,
         publish: impl FnOnce(),
     ) -> bool {
         let mut state = self.0.lock();
@@ -170,11 +170,10 @@ impl<E: Env> SnapshotRegistry<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     #[test]
     fn readers_include_live_snapshots_and_the_current_read_point() {
-        let registry = SnapshotRegistry::<StdEnv>::new();
+        let registry = SnapshotRegistry::new();
         let at = |seq, time| ReadPoint { seq: SeqNum(seq), time };
         let (_, five) = registry.register(|| at(5, 50));
         let (again_at, again) = registry.register(|| at(5, 55));

@@ -8,12 +8,12 @@
 
 use super::state::{Core, State};
 use crate::base::{Error, Result};
-use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::config::events::Event;
 use crate::lsm::config::knobs;
 use crate::lsm::core::l0_pacer::L0Pacer;
 use crate::lsm::metrics::timings::Timed;
 use crate::lsm::versions::tree::TreeState;
+use aidb_env::{Env, Mono, MutexGuard, hooks};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(in crate::lsm) struct WriteStall {
 
 impl WriteStall {
     /// Returns the rate limit for a level 0 that has `room_bytes` left; 0 means no limit.
-    fn l0_rate<E: Env>(&self, env: &E, room_bytes: Option<u64>) -> u64 {
+    fn l0_rate(&self, env: &Env, room_bytes: Option<u64>) -> u64 {
         if room_bytes.is_none() && !self.pacer.lock().is_pacing() {
             return 0;
         }
@@ -67,13 +67,8 @@ impl WriteStall {
     /// # Errors
     /// Fails if the engine closes, or if the flush or compaction that would make room fails.
     #[cold]
-    pub(super) fn wait_for_room<E: Env>(
-        &self,
-        core: &Core<E>,
-        state: &mut MutexGuard<'_, E, State<E>>,
-        keyspace: u32,
-    ) -> Result<()> {
-        core.env.reached("lsm.write_stop");
+    pub(super) fn wait_for_room(&self, core: &Core, state: &mut MutexGuard<'_, State>, keyspace: u32) -> Result<()> {
+        hooks::reached("lsm.write_stop");
         record_start(core);
         let started = core.env.now();
 
@@ -103,41 +98,41 @@ impl WriteStall {
 }
 
 /// Write stall conditions.
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns true if `keyspace` has room for another immutable memtable.
-    pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
+    pub(in crate::lsm) fn has_room(&self, state: &State, keyspace: u32) -> bool {
         let tree = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
         !self.awaits_flush(state, tree) && self.has_l0_room(state, tree)
     }
 
     /// Returns true if switching the tree's memtable would exceed the immutable memtable count or memory limit.
-    fn awaits_flush(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+    fn awaits_flush(&self, state: &State, tree: &TreeState) -> bool {
         if tree.immutables.len() >= self.options.immutable_memtables_max {
             return true;
         }
 
         let Some(budget) = self.budget() else { return false };
         let full_bytes = state.index.sizes.full_memtable_bytes;
-        let bytes_max = knobs::FULL_MEMTABLE_BYTES.lower(&self.env, budget.full_memtable_bytes());
+        let bytes_max = knobs::FULL_MEMTABLE_BYTES.lower(budget.full_memtable_bytes());
         // Always allow one immutable memtable, or there would be no flush to wait for.
         let is_full = full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > bytes_max;
-        knobs::FULL_MEMTABLE_BYTES.record(&self.env, is_full)
+        knobs::FULL_MEMTABLE_BYTES.record(is_full)
     }
 
     /// Returns true if the tree's L0 has room for another sorted run. Stopped compactions lift the limit.
-    pub(super) fn has_l0_room(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+    pub(super) fn has_l0_room(&self, state: &State, tree: &TreeState) -> bool {
         tree.version.runs().len() < self.options.l0_stall_files
             || tree.damage.is_some()
             || self.ignores_compaction_debt(state)
     }
 
     /// Returns true if writers must not wait for compactions, which are paused or blocked until corruption is repaired.
-    fn ignores_compaction_debt(&self, state: &State<E>) -> bool {
+    fn ignores_compaction_debt(&self, state: &State) -> bool {
         state.compactions.is_paused() || self.cache.damage().awaits_resync()
     }
 
     /// Derives the write rate limits from `state`.
-    pub(super) fn update_write_limits(&self, state: &State<E>) {
+    pub(super) fn update_write_limits(&self, state: &State) {
         let (l0_room_bytes, pressure) = if self.ignores_compaction_debt(state) {
             (None, 0.0)
         } else {
@@ -149,7 +144,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
-    pub(super) fn blocking_error<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
+    pub(super) fn blocking_error<'s>(&self, state: &'s State, keyspace: u32) -> Option<&'s Error> {
         let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree));
         let failure = if awaits_flush { &state.flush_error } else { state.compaction_failure(keyspace) };
         state.poisoned.as_ref().or(failure.as_ref())
@@ -157,8 +152,8 @@ impl<E: Env> Core<E> {
 }
 
 /// Throttles a commit by sleeping for `delay`, unless the caller applies backpressure itself.
-pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
-    core.env.reached("lsm.write_delay");
+pub(super) fn delay_commit(core: &Core, delay: Duration) {
+    hooks::reached("lsm.write_delay");
     core.counters.stall_delays.add(1);
 
     let delay =
@@ -168,7 +163,7 @@ pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
 }
 
 /// Sleeps for `delay` or until writes are no longer throttled, and returns how long that was.
-fn sleep_while_throttled<E: Env>(core: &Core<E>, delay: Duration) -> Duration {
+fn sleep_while_throttled(core: &Core, delay: Duration) -> Duration {
     let mut slept = Duration::ZERO;
     loop {
         let step = DELAY_STEP.min(delay - slept);
@@ -186,13 +181,13 @@ fn lower_rate(a: u64, b: u64) -> u64 {
 }
 
 /// Reports that a stall has started, to the statistics and the listener.
-pub(super) fn record_start<E: Env>(core: &Core<E>) {
+pub(super) fn record_start(core: &Core) {
     core.counters.stall_stops.add(1);
     core.events.notify(|| Event::StallBegun);
 }
 
 /// Reports that the stall which began at `started` has ended.
-pub(super) fn record_end<E: Env>(core: &Core<E>, started: Mono) {
+pub(super) fn record_end(core: &Core, started: Mono) {
     let duration = core.env.now().since(started);
     core.counters.stall_stop_nanos.add(duration.as_nanos() as u64);
     core.timings.note(Timed::Stall, duration);

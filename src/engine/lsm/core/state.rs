@@ -29,7 +29,6 @@ use super::watch::Watches;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, ThreadMark, is_out_of_files};
 use crate::log::{Log, Lsn};
 use crate::lsm::config::events::{Event, Events};
 use crate::lsm::config::knobs;
@@ -51,15 +50,16 @@ use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::versions::internal_keyspaces::staged_edit;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, DirLock, Env, JoinHandle, Mutex, MutexGuard, ThreadMark, hooks, is_out_of_files};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The shared state of one engine.
-pub(in crate::lsm) struct Core<E: Env> {
-    pub(in crate::lsm) env: E,
+pub(in crate::lsm) struct Core {
+    pub(in crate::lsm) env: Env,
     /// The process's fork count when the engine was opened.
     pub(in crate::lsm) forks: u64,
     pub(in crate::lsm) dir: PathBuf,
@@ -67,18 +67,18 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) options: Options,
     /// The prefix filters for new tables, by keyspace name.
     pub(in crate::lsm) prefix_filters: SortedMap<String, PrefixFilter>,
-    pub(in crate::lsm) log: Log<E>,
+    pub(in crate::lsm) log: Log,
     /// If the WAL is disabled, the position after its last record. Otherwise `None`.
     pub(super) unlogged: Option<Lsn>,
     pub(in crate::lsm) cache: BlockCache,
     pub(in crate::lsm) chunks: Arc<ChunkPool>,
     pub(in crate::lsm) counters: Counters,
-    pub(in crate::lsm) timings: Timings<E>,
-    pub(in crate::lsm) events: Events<E>,
+    pub(in crate::lsm) timings: Timings,
+    pub(in crate::lsm) events: Events,
     pub(in crate::lsm) gate: Gate,
-    pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
+    pub(in crate::lsm) snapshots: SnapshotRegistry,
     pub(in crate::lsm) expiry_holds: ExpiryHolds,
-    pub(in crate::lsm) locks: Arc<LockTable<E>>,
+    pub(in crate::lsm) locks: Arc<LockTable>,
     pub(in crate::lsm) watches: Arc<Watches>,
     /// Number of transactions between the start of their validation and their commit.
     pub(in crate::lsm) checking: AtomicU64,
@@ -86,20 +86,20 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) visible: AtomicU64,
     pub(in crate::lsm) pending_syncs: PendingSyncs,
     pub(in crate::lsm) recovery: RecoveryReport,
-    /// See [`Engine::inherited_seq`](crate::Engine::inherited_seq).
+    /// See [`DB::inherited_seq`](crate::DB::inherited_seq).
     pub(in crate::lsm) inherited_seq: SeqNum,
     pub(in crate::lsm) clock: Arc<Clock>,
-    pub(in crate::lsm) expiry_timer: Arc<super::watch::ExpiryTimer<E>>,
+    pub(in crate::lsm) expiry_timer: Arc<super::watch::ExpiryTimer>,
     pub(in crate::lsm) next_file: AtomicU64,
     pub(super) stall: WriteStall,
     pub(in crate::lsm) overdraft: Overdraft,
-    pub(in crate::lsm) space: SpaceMonitor<E>,
+    pub(in crate::lsm) space: SpaceMonitor,
     pub(in crate::lsm) gauge: DiskSpaceGauge,
     pub(in crate::lsm) footprint: Footprint,
     pub(in crate::lsm) memory: MemoryAccount,
-    pub(in crate::lsm) limiter: RateLimiter<E>,
-    pub(in crate::lsm) scrub: Scrub<E>,
-    /// See [`Engine::separate_chunks`](crate::Engine::separate_chunks).
+    pub(in crate::lsm) limiter: RateLimiter,
+    pub(in crate::lsm) scrub: Scrub,
+    /// See [`DB::separate_chunks`](crate::DB::separate_chunks).
     pub(in crate::lsm) chunk_bytes: std::sync::OnceLock<usize>,
     /// Set as the first step of closing.
     pub(in crate::lsm) closing: AtomicBool,
@@ -113,24 +113,24 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// Identifies which engine a handle belongs to, by pointer equality.
     pub(in crate::lsm) identity: Arc<()>,
     /// The default keyspace.
-    pub(in crate::lsm) tree: Arc<Tree<E>>,
-    pub(super) queue: Mutex<E, CommitQueue<E>>,
-    pub(super) leader: Mutex<E, Leader<E>>,
-    pub(in crate::lsm) pipeline: Pipeline<E>,
-    pub(in crate::lsm) manifest: Mutex<E, Manifest<E>>,
-    pub(in crate::lsm) state: Mutex<E, State<E>>,
+    pub(in crate::lsm) tree: Arc<Tree>,
+    pub(super) queue: Mutex<CommitQueue>,
+    pub(super) leader: Mutex<Leader>,
+    pub(in crate::lsm) pipeline: Pipeline,
+    pub(in crate::lsm) manifest: Mutex<Manifest>,
+    pub(in crate::lsm) state: Mutex<State>,
     /// Signaled when there may be something to flush or compact.
-    pub(in crate::lsm) work: Condvar<E>,
-    pub(in crate::lsm) log_thread: LogThread<E>,
+    pub(in crate::lsm) work: Condvar,
+    pub(in crate::lsm) log_thread: LogThread,
     /// Signaled when a flush or compaction ends, successfully or not.
-    pub(in crate::lsm) progress: Condvar<E>,
+    pub(in crate::lsm) progress: Condvar,
     /// The directory locks, which are held until the engine closes.
-    pub(in crate::lsm) dir_locks: Mutex<E, Vec<<E::Disk as Disk>::DirLock>>,
+    pub(in crate::lsm) dir_locks: Mutex<Vec<DirLock>>,
 }
 
 /// The state protected by the state lock.
-pub(in crate::lsm) struct State<E: Env> {
-    pub(in crate::lsm) trees: SortedMap<u32, TreeState<E>>,
+pub(in crate::lsm) struct State {
+    pub(in crate::lsm) trees: SortedMap<u32, TreeState>,
     pub(in crate::lsm) index: TreeIndex,
     /// The engine's options, scaled to the current memory budget.
     pub(in crate::lsm) options: Options,
@@ -140,22 +140,22 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) next_keyspace: u32,
     /// The IDs and future names of the keyspaces whose tables are being written.
     pub(in crate::lsm) staged: SortedMap<u32, String>,
-    pub(in crate::lsm) compactions: CompactionSchedule<E>,
+    pub(in crate::lsm) compactions: CompactionSchedule,
     /// File numbers that are not in a version yet, or whose files could not be deleted.
     pub(in crate::lsm) pending: SortedSet<u64>,
     /// Tables that are not in any current version.
-    pub(in crate::lsm) obsolete: Vec<Arc<Table<E>>>,
+    pub(in crate::lsm) obsolete: Vec<Arc<Table>>,
     /// Blob files that no current version refers to.
-    pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
+    pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile>>,
     /// The last flush error, cleared on success.
     pub(in crate::lsm) flush_error: Option<Error>,
     /// The last compaction error, cleared on success. [Corruption](TreeState::damage) is tracked per tree.
     pub(in crate::lsm) compaction_error: Option<Error>,
     pub(in crate::lsm) poisoned: Option<Error>,
-    pub(in crate::lsm) threads: Vec<E::Join>,
+    pub(in crate::lsm) threads: Vec<JoinHandle>,
 }
 
-impl<E: Env> State<E> {
+impl State {
     /// Returns the error, if any, that is blocking compactions in `keyspace`.
     pub(in crate::lsm) fn compaction_failure(&self, keyspace: u32) -> &Option<Error> {
         match self.trees.get(&keyspace) {
@@ -178,8 +178,8 @@ const REENTRANT_CALL: &str = "a compaction filter or merge operator must not wri
      own engine, because that could deadlock with the flush or compaction that called it: use another thread";
 
 /// Returns edits that recreate each tree from scratch, for a new MANIFEST.
-pub(in crate::lsm) fn whole<E: Env>(trees: &SortedMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
-    let edit = |state: &TreeState<E>| TreeEdit {
+pub(in crate::lsm) fn whole(trees: &SortedMap<u32, TreeState>) -> Vec<TreeEdit> {
+    let edit = |state: &TreeState| TreeEdit {
         keyspace: state.tree.id,
         created: (state.tree.id != DEFAULT_KEYSPACE).then(|| state.tree.name.clone()),
         flushed: Some(state.flushed),
@@ -192,13 +192,13 @@ pub(in crate::lsm) fn whole<E: Env>(trees: &SortedMap<u32, TreeState<E>>) -> Vec
 }
 
 /// A change to one tree's tables.
-pub(in crate::lsm) struct Change<E: Env> {
-    pub(in crate::lsm) tree: Arc<Tree<E>>,
+pub(in crate::lsm) struct Change {
+    pub(in crate::lsm) tree: Arc<Tree>,
     /// The tables to remove, as `(level, file number)`.
     pub(in crate::lsm) removed: Vec<(usize, u64)>,
-    pub(in crate::lsm) added: Vec<(usize, Arc<Table<E>>)>,
+    pub(in crate::lsm) added: Vec<(usize, Arc<Table>)>,
     /// New blob files, each referenced by at least one new table.
-    pub(in crate::lsm) values: Vec<Arc<ValueFile<E>>>,
+    pub(in crate::lsm) values: Vec<Arc<ValueFile>>,
     /// The memtables that this change flushes, oldest first.
     pub(in crate::lsm) flushed: Vec<Arc<ImmutableMemtable>>,
     /// Set if a compaction filter removed or changed entries newer than this sequence number.
@@ -207,7 +207,7 @@ pub(in crate::lsm) struct Change<E: Env> {
     pub(in crate::lsm) ingested: Option<SeqNum>,
 }
 
-impl<E: Env> Change<E> {
+impl Change {
     /// Returns the newly written file numbers, which excludes tables that were only moved.
     pub(in crate::lsm) fn new_numbers(&self) -> Vec<u64> {
         let moved = |number: &u64| self.removed.iter().any(|(_, removed)| removed == number);
@@ -229,7 +229,7 @@ impl<E: Env> Change<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns the newest sequence number in the memtables, which may not be [readable](Self::readable) yet.
     pub(in crate::lsm) fn visible(&self) -> SeqNum {
         SeqNum(self.visible.load(Ordering::Acquire))
@@ -256,12 +256,12 @@ impl<E: Env> Core<E> {
     fn for_expiry(&self) -> impl Fn(ReadPoint) -> ReadPoint {
         let leap = self.clock.leap();
         let time_max = self.expiry_holds.expiry_time_max();
-        planted!(self.env, "expiry_overtakes_merge" => let time_max = u64::MAX);
+        planted!("expiry_overtakes_merge" => let time_max = u64::MAX);
         move |at| ReadPoint { time: at.time.saturating_sub(leap).min(time_max), ..at }
     }
 
     /// Returns every keyspace's current version.
-    pub(super) fn versions(&self) -> Vec<Arc<Version<E>>> {
+    pub(super) fn versions(&self) -> Vec<Arc<Version>> {
         self.state.lock().trees.values().map(|tree_state| Arc::clone(&tree_state.version)).collect()
     }
 
@@ -271,14 +271,14 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the prefix filter for new tables of `tree`.
-    pub(in crate::lsm) fn prefix_filter(&self, tree: &Tree<E>) -> Option<PrefixFilter> {
+    pub(in crate::lsm) fn prefix_filter(&self, tree: &Tree) -> Option<PrefixFilter> {
         let filter = *self.prefix_filters.get(&tree.name)?;
         (tree.options().filter_bits_per_key > 0).then_some(filter)
     }
 
     /// Returns the latest free space measurement.
     pub(super) fn room(&self) -> DiskSpace {
-        self.gauge.last(&self.env)
+        self.gauge.last()
     }
 
     /// Measures free disk space. The caller must not hold the state lock.
@@ -292,7 +292,7 @@ impl<E: Env> Core<E> {
 
     /// Fails if this process is a fork of the one that opened the engine, because the engine's threads do not run here.
     pub(in crate::lsm) fn check_process(&self) -> Result<()> {
-        if self.forks == self.env.forks() {
+        if self.forks == aidb_env::forks() {
             return Ok(());
         }
         self.leave_to_parent();
@@ -328,7 +328,7 @@ impl<E: Env> Core<E> {
     pub(super) fn poison(&self, cause: &Error) {
         let mut state = self.state.lock();
         if state.poisoned.is_none() {
-            self.env.reached("lsm.poisoned");
+            hooks::reached("lsm.poisoned");
             let error = Error::poisoned(cause);
             self.events.notify(|| Event::Poisoned { error: error.clone() });
             state.poisoned = Some(error);
@@ -348,7 +348,7 @@ impl<E: Env> Core<E> {
     /// [`check_caller`](Self::check_caller) can reject reentrant calls from user callbacks.
     pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
         let marked = || {
-            let _in_job = ThreadMark::set(&self.env, self.job_mark());
+            let _in_job = ThreadMark::set(self.job_mark());
             body()
         };
         report_panic(marked, |panic| self.poison_after_panic(who, panic))
@@ -358,7 +358,7 @@ impl<E: Env> Core<E> {
     /// that job, which would deadlock.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
-        if ThreadMark::is_set(&self.env, self.job_mark()) {
+        if ThreadMark::is_set(self.job_mark()) {
             return Err(Error::invalid_argument(REENTRANT_CALL));
         }
         Ok(())
@@ -368,8 +368,8 @@ impl<E: Env> Core<E> {
     /// closure, because the change would survive a rollback and be repeated by a retry.
     #[inline]
     pub(in crate::lsm) fn check_writer(&self) -> Result<()> {
-        planted!(self.env, "txn_closure_writes_directly" => return self.check_caller());
-        if ThreadMark::is_set(&self.env, self.closure_mark()) {
+        planted!("txn_closure_writes_directly" => return self.check_caller());
+        if ThreadMark::is_set(self.closure_mark()) {
             return Err(Error::write_in_closure());
         }
         self.check_caller()
@@ -398,7 +398,7 @@ impl<E: Env> Core<E> {
         self.space.note(&result);
         match &result {
             Err(_) if self.log.poisoned().is_none() => {
-                self.env.reached("lsm.write_refused");
+                hooks::reached("lsm.write_refused");
                 result
             }
             _ => self.or_poison(result),
@@ -411,7 +411,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Publishes the memtables and tables of keyspace `id` to readers, and updates the limits for writers.
-    pub(in crate::lsm) fn publish(&self, state: &mut State<E>, id: u32) {
+    pub(in crate::lsm) fn publish(&self, state: &mut State, id: u32) {
         let State { trees, index, options, .. } = state;
         if let Some(tree) = trees.get(&id) {
             tree.publish();
@@ -431,7 +431,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Opens a newly written table.
-    pub(in crate::lsm) fn open_table(&self, written: &TableInfo) -> Result<Table<E>> {
+    pub(in crate::lsm) fn open_table(&self, written: &TableInfo) -> Result<Table> {
         let path = table_path(self.table_dir(written.is_cold), written.file_no);
         Table::open_named(&self.env, &path, written, self.options.encryption.as_ref(), self.cache.clone())
     }
@@ -486,8 +486,8 @@ impl<E: Env> Core<E> {
     /// A failure poisons the engine, because the lost directory entries may belong to tables that another thread is
     /// about to install.
     pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
-        planted!(self.env, "table_dir_not_synced" => return Ok(()));
-        planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
+        planted!("table_dir_not_synced" => return Ok(()));
+        planted!("cold_dir_not_synced" => if is_cold { return Ok(()) });
         let dir = self.table_dir(is_cold);
         self.env.disk().sync_dir(dir).map_err(|error| {
             // If no file descriptor was available, no sync was attempted, so nothing is lost.
@@ -508,7 +508,7 @@ impl<E: Env> Core<E> {
     /// # Errors
     /// Fails if the MANIFEST cannot be written. If the disk was full, the new tables are deleted and nothing changes.
     /// Otherwise the engine is poisoned, and only the next open shows whether the change took effect.
-    pub(in crate::lsm) fn install(&self, change: Change<E>, finish: impl FnOnce(&mut State<E>)) -> Result<bool> {
+    pub(in crate::lsm) fn install(&self, change: Change, finish: impl FnOnce(&mut State)) -> Result<bool> {
         let mut manifest = self.manifest.lock();
         let new = change.new_numbers();
         let running = self.check_running();
@@ -521,7 +521,7 @@ impl<E: Env> Core<E> {
         }
 
         let edit = VersionEdit { trees: vec![change.edit()], ..self.edit_for(&change, &manifest) };
-        planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
+        planted!("value_file_removed_early" => self.remove_values_early(&change));
 
         let committed = self.commit_edit(&mut manifest, &edit, |state| {
             self.publish_change(state, &change, &new);
@@ -536,7 +536,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the fields of an edit that go with `change`, apart from its tables.
-    pub(in crate::lsm) fn edit_for(&self, change: &Change<E>, manifest: &Manifest<E>) -> VersionEdit {
+    pub(in crate::lsm) fn edit_for(&self, change: &Change, manifest: &Manifest) -> VersionEdit {
         let position = self.replay_position_after(change, manifest.position());
         let (clock, wall) = self.clock.to_record(&self.env);
         VersionEdit {
@@ -551,10 +551,10 @@ impl<E: Env> Core<E> {
     }
 
     /// Publishes a durable `change` to readers and writers. `new` lists its newly written file numbers.
-    pub(in crate::lsm) fn publish_change(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
+    pub(in crate::lsm) fn publish_change(&self, state: &mut State, change: &Change, new: &[u64]) {
         let Change { tree, removed, added, values, flushed, filtered_after, .. } = change;
         let changed = state.trees.get_mut(&tree.id).expect("dropping takes the manifest lock");
-        let version = Arc::new(changed.version.apply(&self.env, removed, added, values));
+        let version = Arc::new(changed.version.apply(removed, added, values));
         let before = std::mem::replace(&mut changed.version, version);
         let unused = before.values().without(changed.version.values());
         state.obsolete_values.extend(unused.map(Arc::clone));
@@ -565,7 +565,7 @@ impl<E: Env> Core<E> {
         for full in flushed {
             changed.flushed = full.end.seq;
             state.flushed_memtables.push((full.memtable.downgrade(), full.memtable.bytes() as u64));
-            planted!(self.env, "immutable_dropped_before_install" => continue);
+            planted!("immutable_dropped_before_install" => continue);
             let flushed = changed.immutables.pop_front().expect("the memtable was queued");
             assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
         }
@@ -583,12 +583,12 @@ impl<E: Env> Core<E> {
             self.events.notify(|| Event::TableCreated { number, level: *level, bytes });
         }
 
-        planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
+        planted!("filter_under_snapshot" => return self.publish(state, tree.id));
         match filtered_after {
             Some(after) => {
                 let before = tree.current();
                 if self.snapshots.filtered(*after, tree.id, &before, || self.publish(state, tree.id)) {
-                    self.env.reached("lsm.filter_beside_snapshot");
+                    hooks::reached("lsm.filter_beside_snapshot");
                 }
             }
             None => self.publish(state, tree.id),
@@ -598,16 +598,16 @@ impl<E: Env> Core<E> {
     /// Implements the planted bug `value_file_removed_early` by deleting the blob files that `change` will make
     /// obsolete.
     #[cold]
-    fn remove_values_early(&self, change: &Change<E>) {
+    fn remove_values_early(&self, change: &Change) {
         let before = change.tree.current();
-        let after = before.version.apply(&self.env, &change.removed, &change.added, &change.values);
+        let after = before.version.apply(&change.removed, &change.added, &change.values);
         for file in before.version.values().without(after.values()) {
             let _ = self.env.disk().remove(file.path());
         }
     }
 
     /// Returns the WAL replay position after `change`, or `None` if it stays at `before`.
-    fn replay_position_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
+    fn replay_position_after(&self, change: &Change, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
         let flushed = change.flushed.last();
         let needed = flushed.and_then(|full| self.replay_position_after_flush(change.tree.id, full));
         let Some(unlogged) = self.unlogged else { return needed };
@@ -627,16 +627,16 @@ impl<E: Env> Core<E> {
     /// In-flight commits can be ignored, because they come after every immutable memtable.
     fn replay_position_after_flush(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let state = self.state.lock();
-        let stride = (state.trees.len() as u64).div_ceil(knobs::TREES_PER_FLUSH.get(&self.env));
+        let stride = (state.trees.len() as u64).div_ceil(knobs::TREES_PER_FLUSH.get());
         let is_skipped = state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride);
-        if knobs::TREES_PER_FLUSH.record(&self.env, is_skipped) {
+        if knobs::TREES_PER_FLUSH.record(is_skipped) {
             return None;
         }
-        let begin = |tree: &TreeState<E>| match tree.tree.id == id {
+        let begin = |tree: &TreeState| match tree.tree.id == id {
             true => tree.begin_after(full),
             false => tree.begin(),
         };
-        planted!(self.env, "keyspace_log_given_back_early" => return Some(full.end));
+        planted!("keyspace_log_given_back_early" => return Some(full.end));
         state.trees.values().filter_map(begin).chain([full.end]).min()
     }
 
@@ -646,9 +646,9 @@ impl<E: Env> Core<E> {
     /// Same as [`install`](Core::install).
     pub(in crate::lsm) fn commit_edit(
         &self,
-        manifest: &mut MutexGuard<'_, E, Manifest<E>>,
+        manifest: &mut MutexGuard<'_, Manifest>,
         edit: &VersionEdit,
-        apply: impl FnOnce(&mut State<E>),
+        apply: impl FnOnce(&mut State),
     ) -> Result<()> {
         if let Some(lsn) = edit.wal_lsn {
             let durable = self.log.durable();
@@ -694,7 +694,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Appends `edit`, first rolling the MANIFEST if it is unusable. Shrinks the ballast file if the disk is full.
-    fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
+    fn append_edit(&self, manifest: &mut MutexGuard<'_, Manifest>, edit: &VersionEdit) -> Result<()> {
         let mut append = || {
             if manifest.is_unusable() {
                 self.roll_manifest(manifest)?;
@@ -719,14 +719,14 @@ impl<E: Env> Core<E> {
     ///
     /// # Errors
     /// On failure, the old MANIFEST remains current unless the engine was poisoned.
-    pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+    pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, Manifest>) -> Result<()> {
         self.roll_manifest_with(manifest, self.gate.marker())
     }
 
     /// Like [`roll_manifest`](Self::roll_manifest), but writes the given format marker.
     pub(in crate::lsm) fn roll_manifest_with(
         &self,
-        manifest: &mut MutexGuard<'_, E, Manifest<E>>,
+        manifest: &mut MutexGuard<'_, Manifest>,
         marker: Option<Mark>,
     ) -> Result<()> {
         self.or_poison(manifest.check_not_overwritten(&self.dir, self.options.encryption.as_ref()))?;
@@ -759,7 +759,7 @@ impl<E: Env> Core<E> {
             }
         })?;
         **manifest = self.or_poison(next.make_current())?;
-        self.env.reached("lsm.manifest_roll");
+        hooks::reached("lsm.manifest_roll");
 
         // Ignore errors, because the next open deletes any leftover files.
         for path in &old {
@@ -824,10 +824,10 @@ impl<E: Env> Core<E> {
     ///
     /// A reader that is under way when a compaction ends keeps the inputs in use until the next purge. By then, other
     /// readers would have cached the same data again from the outputs.
-    fn retire(&self, in_use: &[Arc<Table<E>>]) -> SortedSet<u64> {
+    fn retire(&self, in_use: &[Arc<Table>]) -> SortedSet<u64> {
         let mut retired = SortedSet::new();
         for table in in_use {
-            if knobs::RETIRED_TABLE_BYTES_MIN.is_reached(&self.env, table.info().file_bytes) && table.retire() {
+            if knobs::RETIRED_TABLE_BYTES_MIN.is_reached(table.info().file_bytes) && table.retire() {
                 retired.insert(table.info().file_no);
             }
         }

@@ -12,7 +12,6 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
-use crate::env::Env;
 use crate::log::LogStats;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::metrics::counters::ratio;
@@ -375,19 +374,19 @@ pub(in crate::lsm) fn sum_levels(trees: impl Iterator<Item = Vec<LevelStatistics
 }
 
 /// Returns the memory pinned by table indexes and filters.
-pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u64 {
+pub(in crate::lsm) fn pinned_bytes(trees: &[Arc<SuperVersion>]) -> u64 {
     trees.iter().concat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
 }
 
 /// Returns the blob file count, live bytes and garbage bytes across `trees`.
-pub(in crate::lsm) fn sum_values<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> (u64, u64, u64) {
+pub(in crate::lsm) fn sum_values(trees: &[Arc<SuperVersion>]) -> (u64, u64, u64) {
     let sizes = trees.iter().map(|tree| tree.version.values().sizes());
     sizes.fold((0, 0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1, sum.2 + size.2))
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns each level's size and compaction counters, summed across `trees`.
-    fn level_statistics(&self, trees: &[Arc<SuperVersion<E>>]) -> Vec<LevelStatistics> {
+    fn level_statistics(&self, trees: &[Arc<SuperVersion>]) -> Vec<LevelStatistics> {
         let mut levels = sum_levels(trees.iter().map(|tree| tree.version.level_statistics()));
         for (level, counters) in levels.iter_mut().zip(&self.counters.levels) {
             level.rewrites = counters.rewrites.get();

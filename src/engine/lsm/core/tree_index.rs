@@ -9,7 +9,6 @@
 use super::compaction::picker;
 use super::memory::Sizes;
 use crate::base::sorted_map::{SortedMap, SortedSet};
-use crate::env::Env;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
@@ -47,7 +46,7 @@ pub(in crate::lsm) struct TreeIndex {
 
 impl TreeIndex {
     /// Adds a tree that was opened or created.
-    pub(in crate::lsm) fn add<E: Env>(&mut self, tree_state: &TreeState<E>, options: &Options) {
+    pub(in crate::lsm) fn add(&mut self, tree_state: &TreeState, options: &Options) {
         if tree_state.tree.id != DEFAULT_KEYSPACE {
             self.names.insert(tree_state.tree.name.clone(), tree_state.tree.id);
         }
@@ -55,7 +54,7 @@ impl TreeIndex {
     }
 
     /// Reindexes tree `id`. `tree` is `None` if it was dropped.
-    pub(super) fn update<E: Env>(&mut self, id: u32, tree: Option<&TreeState<E>>, options: &Options) {
+    pub(super) fn update(&mut self, id: u32, tree: Option<&TreeState>, options: &Options) {
         if let Some(end) = self.ends.remove(&id) {
             self.to_flush.remove(&(end, id));
         }
@@ -82,7 +81,7 @@ impl TreeIndex {
         self.update_sizes(id, tree.map(Sizes::of));
     }
 
-    fn update_l0_room<E: Env>(&mut self, id: u32, tree: Option<&TreeState<E>>, options: &Options) {
+    fn update_l0_room(&mut self, id: u32, tree: Option<&TreeState>, options: &Options) {
         let was_crowded = self.l0_rooms.remove(&id).is_some();
         let Some(tree) = tree else {
             self.run_bytes.remove(&id);
@@ -124,20 +123,20 @@ impl TreeIndex {
     }
 
     /// Returns the lowest [`l0_room_bytes`], ignoring corrupt trees because no compaction will make room in them.
-    pub(super) fn l0_room_bytes<E: Env>(&self, trees: &SortedMap<u32, TreeState<E>>) -> Option<u64> {
+    pub(super) fn l0_room_bytes(&self, trees: &SortedMap<u32, TreeState>) -> Option<u64> {
         let is_healthy = |id: &u32| trees.get(id).is_some_and(|tree| tree.damage.is_none());
         self.l0_rooms.iter().filter(|(id, _)| is_healthy(id)).map(|(_, bytes)| *bytes).min()
     }
 
     /// Returns the highest [`pressure`] among the trees that are not corrupt, or 0.
-    pub(super) fn pressure<E: Env>(&self, trees: &SortedMap<u32, TreeState<E>>) -> f64 {
+    pub(super) fn pressure(&self, trees: &SortedMap<u32, TreeState>) -> f64 {
         let is_healthy = |id: &u32| trees.get(id).is_some_and(|tree| tree.damage.is_none());
         self.pressures.iter().filter(|(id, _)| is_healthy(id)).map(|(_, pressure)| *pressure).fold(0.0, f64::max)
     }
 }
 
 /// Returns about how much can be written before level 0 of `tree` stops writes, or `None` if that is still far off.
-fn l0_room_bytes<E: Env>(tree: &TreeState<E>, options: &Options, run_bytes: u64) -> Option<u64> {
+fn l0_room_bytes(tree: &TreeState, options: &Options, run_bytes: u64) -> Option<u64> {
     let runs = tree.version.runs().len();
     if runs < options.l0_compaction_files.midpoint(options.l0_stall_files) {
         return None;
@@ -149,7 +148,7 @@ fn l0_room_bytes<E: Env>(tree: &TreeState<E>, options: &Options, run_bytes: u64)
 }
 
 /// Returns the write pressure from the levels below 0: throttling starts at 0, and is strongest at 1.
-fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
+fn pressure(tree: &TreeState, options: &Options) -> f64 {
     let debt = picker::debt_bytes(&tree.version, options) as f64;
     debt / options.level_bytes_base.saturating_mul(DEBT_FACTOR_MAX) as f64 - 0.25
 }

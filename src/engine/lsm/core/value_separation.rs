@@ -9,7 +9,6 @@ use super::state::Core;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
@@ -17,23 +16,24 @@ use crate::lsm::data::values::format::Reference;
 use crate::lsm::data::values::{ValueFile, ValueFileWriter};
 use crate::lsm::data::values::{ValueFiles, reference_of};
 use crate::lsm::files::file_names::value_path;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_SIZE_FACTOR: u64 = 4;
 
 /// Writes the blob files for a job's output tables.
-pub(in crate::lsm) struct Separator<'a, E: Env> {
-    core: &'a Core<E>,
+pub(in crate::lsm) struct Separator<'a> {
+    core: &'a Core,
     options: Arc<Options>,
     /// The blob files that input entries reference.
-    sources: Arc<ValueFiles<E>>,
+    sources: Arc<ValueFiles>,
     /// The blob files being garbage collected, whose live values must be relocated.
     collected: SortedSet<u64>,
     file_bytes_max: u64,
-    writer: Option<ValueFileWriter<E>>,
-    finished: Vec<Arc<ValueFile<E>>>,
+    writer: Option<ValueFileWriter>,
+    finished: Vec<Arc<ValueFile>>,
     finished_bytes: u64,
     numbers: Vec<u64>,
     /// Scratch buffer for the value or reference to store in the table.
@@ -46,14 +46,14 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
     chunk_run: usize,
 }
 
-impl<'a, E: Env> Separator<'a, E> {
+impl<'a> Separator<'a> {
     /// Creates a separator for entries that reference `sources`. Values in the `collected` files are relocated.
     pub(in crate::lsm) fn new(
-        core: &'a Core<E>,
+        core: &'a Core,
         options: Arc<Options>,
-        sources: Arc<ValueFiles<E>>,
+        sources: Arc<ValueFiles>,
         collected: SortedSet<u64>,
-    ) -> Separator<'a, E> {
+    ) -> Separator<'a> {
         let writer = None;
         let finished = Vec::new();
         let numbers = Vec::new();
@@ -107,7 +107,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
         self.chunk_run = if seq.0 == self.chunk_seq.0 + 1 { self.chunk_run + 1 } else { 1 };
         self.chunk_seq = seq;
-        knobs::CHUNK_RUN_MIN.is_reached(&self.core.env, self.chunk_run as u64)
+        knobs::CHUNK_RUN_MIN.is_reached(self.chunk_run as u64)
     }
 
     /// Relocates the value if its blob file is being garbage collected. A corrupt value stays where it is.
@@ -119,12 +119,12 @@ impl<'a, E: Env> Separator<'a, E> {
             return Ok(entry);
         }
 
-        self.core.env.reached("lsm.value_collected");
+        hooks::reached("lsm.value_collected");
         let Some(value) = self.sources.get_unless_corrupt(key, reference)? else { return Ok(entry) };
         let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
         let is_large = self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min);
         if is_large || self.chunk_bytes == Some(value.len()) {
-            planted!(self.core.env, "value_chunk_truncated" => if !is_large { return self.separate(key, tag, expiry, &value[1..]) });
+            planted!("value_chunk_truncated" => if !is_large { return self.separate(key, tag, expiry, &value[1..]) });
             return self.separate(key, tag, expiry, &value);
         }
 
@@ -140,7 +140,7 @@ impl<'a, E: Env> Separator<'a, E> {
             self.finish()?;
         }
         let reference = self.writer()?.add(key, value)?;
-        planted!(self.core.env, "value_of_another_key" => let reference = {
+        planted!("value_of_another_key" => let reference = {
             self.last.replace(reference).filter(|last| last.file_no == reference.file_no).unwrap_or(reference)
         });
         self.stored.clear();
@@ -152,7 +152,7 @@ impl<'a, E: Env> Separator<'a, E> {
         Ok((key, tag, &self.stored))
     }
 
-    fn writer(&mut self) -> Result<&mut ValueFileWriter<E>> {
+    fn writer(&mut self) -> Result<&mut ValueFileWriter> {
         if self.writer.is_none() {
             let core = self.core;
             let number = core.new_file_number();
@@ -180,14 +180,14 @@ impl<'a, E: Env> Separator<'a, E> {
             return Err(Error::corruption(&path, 0, "the reopened blob file differs from the one written"));
         }
 
-        core.env.reached("lsm.value_separated");
+        hooks::reached("lsm.value_separated");
         self.finished_bytes += written.file_bytes;
         self.finished.push(Arc::new(file));
         Ok(())
     }
 
     /// Returns the written files. [`finish`](Self::finish) must have been called.
-    pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile>> {
         assert!(self.writer.is_none(), "a blob file was not finished");
         self.finished
     }

@@ -20,11 +20,11 @@
 use super::state::Core;
 use crate::base::Result;
 use crate::base::sort::SharedSort;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, TreeState};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 
 /// A non-empty memtable, which pins the WAL from its first entry onward.
@@ -38,12 +38,9 @@ struct Laggard {
 
 /// Returns the keyspaces to flush because their memtables pin more WAL than
 /// [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or enough to make a flush worthwhile.
-pub(super) fn laggards<'m, E: Env>(
-    core: &Core<E>,
-    memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,
-) -> Vec<u32> {
+pub(super) fn laggards<'m>(core: &Core, memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>) -> Vec<u32> {
     let end = core.log.end().0;
-    let flush_bytes = knobs::FLUSH_COST_BYTES.get(&core.env);
+    let flush_bytes = knobs::FLUSH_COST_BYTES.get();
 
     let mut oldest_first = Vec::new();
     for (keyspace, memtable) in memtables {
@@ -62,9 +59,9 @@ pub(super) fn laggards<'m, E: Env>(
     for (index, laggard) in oldest_first.iter().enumerate() {
         cost_bytes += laggard.cost_bytes;
         let freed_bytes = pinned_by(0) - pinned_by(index + 1);
-        let is_worthwhile = freed_bytes >= cost_bytes.saturating_mul(knobs::FLUSH_GAIN_MIN.get(&core.env));
-        knobs::FLUSH_COST_BYTES.record(&core.env, is_worthwhile);
-        knobs::FLUSH_GAIN_MIN.record(&core.env, is_worthwhile);
+        let is_worthwhile = freed_bytes >= cost_bytes.saturating_mul(knobs::FLUSH_GAIN_MIN.get());
+        knobs::FLUSH_COST_BYTES.record(is_worthwhile);
+        knobs::FLUSH_GAIN_MIN.record(is_worthwhile);
         if laggard.pinned_bytes > core.options.wal_bytes_max || is_worthwhile {
             count = index + 1;
         }
@@ -72,7 +69,7 @@ pub(super) fn laggards<'m, E: Env>(
     oldest_first[..count].iter().map(|laggard| laggard.keyspace).collect()
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Frees WAL space if everything has been flushed and there is enough to be worthwhile.
     ///
     /// # Errors
@@ -86,9 +83,7 @@ impl<E: Env> Core<E> {
         let segments = self.log.segments();
         let bytes: u64 = segments.iter().map(|segment| segment.file_bytes).sum();
         let is_empty = segments.len() == 1 && !self.log.has_content();
-        if is_empty
-            || !(knobs::TRIM_BYTES_MIN.is_exceeded(&self.env, bytes) || bytes > self.options.wal_segment_bytes / 8)
-        {
+        if is_empty || !(knobs::TRIM_BYTES_MIN.is_exceeded(bytes) || bytes > self.options.wal_segment_bytes / 8) {
             return Ok(());
         }
 
@@ -97,7 +92,7 @@ impl<E: Env> Core<E> {
         let recorded = self.try_run_as_leader(|leader| {
             let mut manifest = self.manifest.lock();
             let is_still_flushed = self.is_fully_flushed();
-            planted!(self.env, "wal_trim_skips_recheck" => let is_still_flushed = true);
+            planted!("wal_trim_skips_recheck" => let is_still_flushed = true);
             if !is_still_flushed {
                 return Ok(());
             }
@@ -111,7 +106,7 @@ impl<E: Env> Core<E> {
 
         // Release the truncated segments. The new segment may also have used a file preallocated in the meantime.
         self.log.release_space();
-        self.env.reached("lsm.log_rested");
+        hooks::reached("lsm.log_rested");
         Ok(())
     }
 
@@ -122,7 +117,7 @@ impl<E: Env> Core<E> {
         }
 
         self.drop_flushed_segments()?;
-        self.env.reached("lsm.key_rotated");
+        hooks::reached("lsm.key_rotated");
         Ok(())
     }
 
@@ -151,7 +146,7 @@ impl<E: Env> Core<E> {
 
     /// Returns true if all memtables are empty. Writes in progress are not counted.
     fn is_fully_flushed(&self) -> bool {
-        planted!(self.env, "log_rested_too_early" => return true);
+        planted!("log_rested_too_early" => return true);
         self.state.lock().trees.values().all(|tree_state| tree_state.begin().is_none())
     }
 }

@@ -12,8 +12,8 @@ use super::device_watch::DeviceWatch;
 use super::file_names::FileType;
 use crate::base::logging;
 use crate::base::{Error, Result};
-use crate::env::{DiskFile, insist};
 use crate::lsm::reads::cache::BlockCache;
+use aidb_env::{File, insist};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -32,7 +32,7 @@ pub const WAY_OUT_BY_FAILOVER: &str =
 const CACHED_CHUNK_BYTES: u64 = 2 << 20;
 
 /// Evicts `range` from the page cache, so that the next read goes to the disk.
-pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
+pub(in crate::lsm) fn evict_around(file: &File, range: Range<u64>) {
     file.evict(range.start - range.start % CACHED_CHUNK_BYTES, (range.end + 1).next_multiple_of(CACHED_CHUNK_BYTES));
 }
 
@@ -102,7 +102,7 @@ impl CorruptionFlag {
     #[inline]
     pub(in crate::lsm) fn read<T>(
         &self,
-        file: &impl DiskFile,
+        file: &File,
         range: Range<u64>,
         mut read: impl FnMut() -> Result<T>,
     ) -> Result<T> {

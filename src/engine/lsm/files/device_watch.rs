@@ -3,7 +3,7 @@
 //! A thread claims a free slot for the duration of its operation, without taking a lock or reading the clock. The
 //! engine's owner polls the slots and measures each operation's age from the first poll that saw it.
 
-use crate::env::Mono;
+use aidb_env::Mono;
 use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release};
 use std::time::Duration;
 

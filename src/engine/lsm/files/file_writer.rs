@@ -4,9 +4,8 @@
 //! makes both writing it and reading a block from it cheaper.
 
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
-use crate::env::DiskFile;
 use crate::lsm::config::knobs;
+use aidb_env::File;
 use std::path::Path;
 
 /// How much of a buffer to write.
@@ -23,16 +22,16 @@ pub(in crate::lsm) enum Drain {
 ///
 /// # Errors
 /// If the write fails, `buffer` and `offset` are left unchanged.
-pub(in crate::lsm) fn write_out<F: DiskFile>(
-    file: &F,
+pub(in crate::lsm) fn write_out(
+    file: &File,
     path: &Path,
     buffer: &mut Vec<u8>,
     offset: &mut u64,
     drain: Drain,
 ) -> Result<()> {
-    let buffer_bytes = knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv);
+    let buffer_bytes = knobs::WRITE_BUFFER_BYTES.get();
     let bytes = match drain {
-        Drain::IfFull if !knobs::WRITE_BUFFER_BYTES.is_reached(&CurrentEnv, buffer.len()) => return Ok(()),
+        Drain::IfFull if !knobs::WRITE_BUFFER_BYTES.is_reached(buffer.len()) => return Ok(()),
         Drain::IfFull => buffer.len() - buffer.len() % buffer_bytes,
         Drain::All => buffer.len(),
     };
@@ -50,14 +49,14 @@ pub(in crate::lsm) fn write_out<F: DiskFile>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{Disk, OpenMode, StdDisk, read_file};
+    use aidb_env::{Env, OpenMode, read_file};
 
     #[test]
     fn only_the_last_write_is_unaligned() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("table");
-        let file = StdDisk.open(&path, OpenMode::CreateNew).unwrap();
-        let buffer_bytes = knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv);
+        let file = Env::os().disk().open(&path, OpenMode::CreateNew).unwrap();
+        let buffer_bytes = knobs::WRITE_BUFFER_BYTES.get();
         let mut buffer = Vec::new();
         let mut offset = 0;
         let mut expected = Vec::new();
@@ -70,6 +69,6 @@ mod tests {
         }
 
         write_out(&file, &path, &mut buffer, &mut offset, Drain::All).unwrap();
-        assert!(read_file(&StdDisk, &path).unwrap() == expected);
+        assert!(read_file(Env::os().disk(), &path).unwrap() == expected);
     }
 }

@@ -12,8 +12,8 @@
 use super::corruption::evict_around;
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, OpenMode, insist};
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ const SAMPLES: usize = 4;
 
 /// Retries `open` until it succeeds or the error proves persistent. The error only names a [corrupt
 /// file](Error::damaged_file) if that is confirmed.
-pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: impl Fn() -> Result<T>) -> Result<T> {
-    planted!(env, "repair_trusts_first_error" => return open());
+pub fn open_patiently<T>(env: &Env, is_stopping: impl Fn() -> bool, open: impl Fn() -> Result<T>) -> Result<T> {
+    planted!("repair_trusts_first_error" => return open());
     let mut backoff = BACKOFF_MIN;
     let mut waited = Duration::ZERO;
     loop {
@@ -69,8 +69,8 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
 
 /// Returns true if the disk appears to be down, because reads fail on several files of one type and succeed on none. A
 /// bad sector would only affect one file.
-pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
-    planted!(env, "repair_trusts_first_error" => return false);
+pub fn is_out(env: &Env, dir: &Path) -> bool {
+    planted!("repair_trusts_first_error" => return false);
     let Ok(entries) = env.disk().list(dir) else { return false };
     let is_unreadable = |path: &Path| {
         let Ok(file) = env.disk().open(path, OpenMode::Read) else { return false };

@@ -12,8 +12,8 @@ use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
 use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use crate::lsm::config::options::Options;
+use aidb_env::{DirEntry, Env, write_file_atomic};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,15 +26,15 @@ const CHOSEN: &str = "CHOSEN";
 const RETURNING: &str = "RETURNING";
 
 /// The quarantine area for a database's corrupt files.
-pub struct SetAside<E: Env> {
-    env: E,
+pub struct SetAside {
+    env: Env,
     /// The main directory, followed by the cold directory if there is one.
     dirs: Vec<PathBuf>,
 }
 
-impl<E: Env> SetAside<E> {
+impl SetAside {
     /// Returns the quarantine area for the database in `dir`.
-    pub fn of(env: E, dir: &Path, options: &Options) -> SetAside<E> {
+    pub fn of(env: Env, dir: &Path, options: &Options) -> SetAside {
         SetAside {
             env,
             dirs: [dir.to_path_buf()].into_iter().chain(options.cold.as_ref().map(|cold| cold.dir.clone())).collect(),

@@ -16,7 +16,7 @@
 //! file system, overwriting the reserve can also run out of space. An error in this module loses only the reserve.
 
 use super::file_names::RESERVE;
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, write_zeros};
+use aidb_env::{Env, Mutex, OpenMode, hooks};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,20 +33,20 @@ pub(in crate::lsm) const LOAN_BYTES: u64 = 8 << 10;
 const SMALL_MANIFEST_BYTES: u64 = 16 << 10;
 
 /// The reserve file and its current size.
-pub(in crate::lsm) struct Reserve<E: Env> {
-    env: E,
+pub(in crate::lsm) struct Reserve {
+    env: Env,
     path: PathBuf,
-    bytes: Mutex<E, u64>,
+    bytes: Mutex<u64>,
     /// The target size.
     bytes_max: AtomicU64,
 }
 
-impl<E: Env> Reserve<E> {
+impl Reserve {
     /// Opens the reserve in `dir` without resizing it.
-    pub(in crate::lsm) fn open(env: &E, dir: &Path) -> Reserve<E> {
+    pub(in crate::lsm) fn open(env: &Env, dir: &Path) -> Reserve {
         let path = dir.join(RESERVE);
         let bytes = env.disk().open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
-        Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
+        Reserve { env: env.clone(), path, bytes: Mutex::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
     }
 
     /// Sets the target size so that a MANIFEST of `manifest_bytes` can be rewritten. Returns true if the file may need
@@ -81,9 +81,9 @@ impl<E: Env> Reserve<E> {
         let _ = match file.len()? {
             bytes if bytes > bytes_max => file.truncate(bytes_max),
             // Fall back to single blocks, because a file system may reject a large write even if part of it would fit.
-            bytes => write_zeros(&file, bytes, bytes_max).or_else(|_| {
+            bytes => file.write_zeros(bytes, bytes_max).or_else(|_| {
                 for from in (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize) {
-                    write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES))?;
+                    file.write_zeros(from, bytes_max.min(from + BLOCK_BYTES))?;
                 }
                 Ok(())
             }),
@@ -101,7 +101,7 @@ impl<E: Env> Reserve<E> {
         }
         let truncated = self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| file.truncate(remaining));
         if truncated.is_ok() {
-            self.env.reached("lsm.reserve_lent");
+            hooks::reached("lsm.reserve_lent");
             *bytes = remaining;
         }
         truncated.is_ok()
@@ -118,7 +118,7 @@ impl<E: Env> Reserve<E> {
         let mut bytes = self.bytes.lock();
         let is_renamed = *bytes > 0 && self.env.disk().rename(&self.path, path).is_ok();
         if is_renamed {
-            self.env.reached("lsm.reserve_given");
+            hooks::reached("lsm.reserve_given");
             *bytes = 0;
         }
         is_renamed
@@ -130,8 +130,7 @@ impl<E: Env> Reserve<E> {
         if *bytes == 0 && self.env.disk().rename(path, &self.path).is_ok() {
             *bytes = self.try_fill(self.bytes_max.load(Ordering::Relaxed)).unwrap_or(0);
             // Ignore the result: nothing reads the file.
-            let _ =
-                self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| write_zeros(&file, 0, *bytes));
+            let _ = self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| file.write_zeros(0, *bytes));
         }
     }
 }
@@ -140,14 +139,13 @@ impl<E: Env> Reserve<E> {
 #[allow(clippy::disallowed_methods, reason = "tests of real files")]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
     use tempfile::TempDir;
 
     #[test]
     fn the_reserve_is_lent_in_parts_released_and_refilled() {
         let dir = TempDir::new().unwrap();
         let bytes = |name: &str| std::fs::metadata(dir.path().join(name)).map_or(0, |file| file.len());
-        let reserve = Reserve::open(&StdEnv, dir.path());
+        let reserve = Reserve::open(&Env::current(), dir.path());
         assert!(!reserve.lend(LOAN_BYTES));
         reserve.fill();
         assert_eq!(bytes(RESERVE), BYTES_MAX);
@@ -158,6 +156,6 @@ mod tests {
         assert!(!reserve.lend(LOAN_BYTES) && !reserve.give(&dir.path().join("other")));
         reserve.fill();
         assert_eq!(bytes(RESERVE), BYTES_MAX);
-        assert_eq!(*Reserve::open(&StdEnv, dir.path()).bytes.lock(), BYTES_MAX);
+        assert_eq!(*Reserve::open(&Env::current(), dir.path()).bytes.lock(), BYTES_MAX);
     }
 }

@@ -1,13 +1,13 @@
 //! [`Builder`]: configures and opens a database.
 
-use super::db::{DB, Engine};
+use super::db::DB;
 use super::ops::read_only::ReadOnly;
 use crate::base::Result;
 use crate::base::release::Release;
-use crate::env::{Env, StdEnv, new_dir_in_memory};
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::{Durability, KeyspaceOptions, Options};
 use crate::lsm::config::prefix_filter::PrefixFilter;
+use aidb_env::{Env, new_dir_in_memory};
 use std::path::{Path, PathBuf};
 
 /// Configures and opens a database. Start with [`DB::builder`].
@@ -39,7 +39,7 @@ pub struct Builder {
     declarations: Declarations,
 }
 
-impl Engine<StdEnv> {
+impl DB {
     /// Returns a builder for the database in the directory `path`, which is created if it does not exist.
     pub fn builder(path: impl AsRef<Path>) -> Builder {
         Builder {
@@ -92,7 +92,7 @@ impl Builder {
     /// Declares a keyspace, or sets the options of the map with this name.
     ///
     /// The options take effect before the first read, flush or compaction. Opening the database for writing creates
-    /// the keyspace if necessary, and [`Engine::find_keyspace`] returns it.
+    /// the keyspace if necessary, and [`DB::find_keyspace`] returns it.
     pub fn keyspace(mut self, name: &str, options: KeyspaceOptions) -> Builder {
         self.declarations.add(name, options);
         self
@@ -117,17 +117,17 @@ impl Builder {
     /// Opens the database for blocking use.
     ///
     /// # Errors
-    /// Same as [`DB::open`] and [`Engine::keyspace`] for each declared keyspace.
+    /// Same as [`DB::open`] and [`DB::keyspace`] for each declared keyspace.
     pub fn open(self) -> Result<DB> {
-        self.open_in(StdEnv)
+        self.open_in(Env::current())
     }
 
     /// Opens the database in another environment, such as the simulator.
     ///
     /// # Errors
     /// Same as [`open`](Self::open).
-    pub fn open_in<E: Env>(self, env: E) -> Result<Engine<E>> {
-        Engine::open_dir(env, &self.path, self.effective_options(), self.declarations)
+    pub fn open_in(self, env: Env) -> Result<DB> {
+        DB::open_dir(env, &self.path, self.effective_options(), self.declarations)
     }
 
     /// Opens the database for reading, even while another process writes to it. This creates and changes nothing.
@@ -135,15 +135,15 @@ impl Builder {
     /// # Errors
     /// Same as [`DB::open_read_only`].
     pub fn open_read_only(self) -> Result<ReadOnly> {
-        self.open_read_only_in(StdEnv)
+        self.open_read_only_in(Env::current())
     }
 
     /// Opens the database for reading in another environment, such as the simulator.
     ///
     /// # Errors
     /// Same as [`DB::open_read_only`].
-    pub fn open_read_only_in<E: Env>(self, env: E) -> Result<ReadOnly<E>> {
-        Engine::open_dir_read_only(env, &self.path, self.effective_options(), self.declarations)
+    pub fn open_read_only_in(self, env: Env) -> Result<ReadOnly> {
+        DB::open_dir_read_only(env, &self.path, self.effective_options(), self.declarations)
     }
 
     fn effective_options(&self) -> Options {

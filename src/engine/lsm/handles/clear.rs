@@ -1,12 +1,11 @@
 //! `clear` and `delete_prefix`, which are shorthands for a range delete.
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::versions::db_iter::Bounds;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Atomically removes every key of the default keyspace. Maps and other keyspaces are not affected.
     ///
     /// # Errors
@@ -24,7 +23,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Keyspace<E> {
+impl Keyspace {
     /// Atomically removes every key. Existing handles to the keyspace remain valid.
     ///
     /// # Errors

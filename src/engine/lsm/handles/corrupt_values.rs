@@ -10,7 +10,7 @@
 //! and a discard deletes no readable value. **Checked by** `discarding_corrupt_values_survives_any_crash`,
 //! `a_discard_keeps_concurrent_overwrites` and `lost_keys_never_read_as_older_values_or_as_missing`.
 
-use super::db::Engine;
+use super::db::DB;
 use super::map_support::{FoundEntry, map_of_index};
 use super::reader::TreeReader;
 use super::table_losses::{CorruptRange, TableLosses};
@@ -18,7 +18,6 @@ use super::txn::{Transaction, TransactionOptions};
 use crate::base::logging;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::data::ranges::{ends_after, successor};
@@ -29,7 +28,7 @@ use std::sync::Arc;
 
 const REMEDY_CATALOG: &str = "nothing was discarded, because the catalog of maps is affected: it needs `aidb repair`";
 
-/// A key whose value cannot be read, or a range in which unknown keys are lost; see [`Engine::find_corrupt_values`].
+/// A key whose value cannot be read, or a range in which unknown keys are lost; see [`DB::find_corrupt_values`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CorruptValue {
@@ -45,11 +44,11 @@ pub struct CorruptValue {
 }
 
 impl CorruptValue {
-    fn of_key<E: Env>(tree: &Tree<E>, key: &[u8], error: Error) -> CorruptValue {
+    fn of_key(tree: &Tree, key: &[u8], error: Error) -> CorruptValue {
         CorruptValue { keyspace: tree.name.clone(), key: key.to_vec(), range_end: None, error }
     }
 
-    fn of_range<E: Env>(tree: &Tree<E>, range: &CorruptRange) -> CorruptValue {
+    fn of_range(tree: &Tree, range: &CorruptRange) -> CorruptValue {
         CorruptValue {
             range_end: Some(range.end.clone()),
             ..CorruptValue::of_key(tree, &range.begin, range.error.clone())
@@ -57,7 +56,7 @@ impl CorruptValue {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Lists what cannot be read in any keyspace because a table or blob file is corrupt.
     ///
     /// A corrupt value in a blob file is listed by its key. The keys of a corrupt table block are unknown, so it is
@@ -69,7 +68,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// An I/O error.
-    #[inline(never)]
     pub fn find_corrupt_values(&self) -> Result<Vec<CorruptValue>> {
         let mut found = Vec::new();
         for losses in self.all_table_losses()? {
@@ -109,7 +107,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Durability
     /// The deletes survive a power loss once this returns. After an earlier crash, each key is deleted or still corrupt.
-    #[inline(never)]
     pub fn discard_corrupt_values(&self) -> Result<Vec<CorruptValue>> {
         let mut all_losses = self.all_table_losses()?;
         if let Some(catalog) = all_losses.iter().find(|losses| losses.tree.name == CATALOG_KEYSPACE)
@@ -137,7 +134,7 @@ impl<E: Env> Engine<E> {
                 discarded.append(&mut self.discard_range(&losses, range)?);
             }
             let corrupt = self.corrupt_blobs_in(&losses)?;
-            for batch in corrupt.chunks(knobs::DISCARDED_KEYS_MAX.cap(self.env(), corrupt.len()).max(1)) {
+            for batch in corrupt.chunks(knobs::DISCARDED_KEYS_MAX.cap(corrupt.len()).max(1)) {
                 discarded.append(&mut self.delete_still_corrupt(&losses.tree, batch)?);
             }
         }
@@ -159,7 +156,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// Same as [`force_compaction`](Self::force_compaction).
-    #[inline(never)]
     pub fn compact_corrupt_blob_files(&self) -> Result<()> {
         for tree in self.all_trees()? {
             ManualCompaction::of_corrupt_tables(self.core(), &tree)?;
@@ -168,19 +164,19 @@ impl<E: Env> Engine<E> {
         Ok(())
     }
 
-    fn all_trees(&self) -> Result<Vec<Arc<Tree<E>>>> {
+    fn all_trees(&self) -> Result<Vec<Arc<Tree>>> {
         let core = self.core();
         core.check_caller()?;
         core.check_open()?;
         Ok(core.state.lock().trees.values().map(|keyspace| Arc::clone(&keyspace.tree)).collect())
     }
 
-    fn all_table_losses(&self) -> Result<Vec<TableLosses<E>>> {
+    fn all_table_losses(&self) -> Result<Vec<TableLosses>> {
         self.all_trees()?.iter().map(|tree| self.table_losses_in(tree)).collect()
     }
 
     /// Lists the keys in `range` that are known by name and cannot be read.
-    fn unreadable_keys(&self, losses: &TableLosses<E>, range: &CorruptRange) -> Result<Vec<CorruptValue>> {
+    fn unreadable_keys(&self, losses: &TableLosses, range: &CorruptRange) -> Result<Vec<CorruptValue>> {
         let mut found = Vec::new();
         for key in losses.keys(&range.begin, &range.end, usize::MAX)? {
             match TreeReader::new(self.core(), &losses.tree, None).get(&key) {
@@ -193,7 +189,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Deletes `range` except for its readable keys, in several transactions. Returns the lost keys that have a name.
-    fn discard_range(&self, losses: &TableLosses<E>, range: &CorruptRange) -> Result<Vec<CorruptValue>> {
+    fn discard_range(&self, losses: &TableLosses, range: &CorruptRange) -> Result<Vec<CorruptValue>> {
         let tree = &losses.tree;
         // A sequence keeps its value under the empty key of a map, and would otherwise start again at 1.
         if range.contains(b"") && !tree.name.is_empty() && self.find_keyspace(CATALOG_KEYSPACE).is_some() {
@@ -201,7 +197,7 @@ impl<E: Env> Engine<E> {
         }
 
         let entries = self.index_entries(tree, &|row| range.contains(row))?;
-        let keys_max = knobs::DISCARDED_KEYS_MAX.get(self.env());
+        let keys_max = knobs::DISCARDED_KEYS_MAX.get();
 
         let mut discarded = Vec::new();
         let mut begin = range.begin.clone();
@@ -233,7 +229,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Follows every blob reference outside the lost ranges, and flags the corrupt files.
-    fn corrupt_blobs_in(&self, losses: &TableLosses<E>) -> Result<Vec<CorruptValue>> {
+    fn corrupt_blobs_in(&self, losses: &TableLosses) -> Result<Vec<CorruptValue>> {
         let tree = &losses.tree;
         let version = Arc::clone(&tree.current().version);
         let values = version.values();
@@ -264,13 +260,13 @@ impl<E: Env> Engine<E> {
     }
 
     /// Reports `key` if reading it fails at the same place as `error`, which may concern an obsolete version.
-    fn if_current(&self, tree: &Tree<E>, key: &[u8], error: Error) -> Result<Option<CorruptValue>> {
+    fn if_current(&self, tree: &Tree, key: &[u8], error: Error) -> Result<Option<CorruptValue>> {
         let read_error = blob_corruption(TreeReader::new(self.core(), tree, None).get(key).map(drop))?;
         let is_current = read_error.is_some_and(|read_error| read_error.kind() == error.kind());
         Ok(is_current.then(|| CorruptValue::of_key(tree, key, error)))
     }
 
-    fn delete_still_corrupt(&self, tree: &Arc<Tree<E>>, batch: &[CorruptValue]) -> Result<Vec<CorruptValue>> {
+    fn delete_still_corrupt(&self, tree: &Arc<Tree>, batch: &[CorruptValue]) -> Result<Vec<CorruptValue>> {
         let mut keys: Vec<&[u8]> = batch.iter().map(|value| &value.key[..]).collect();
         keys.order();
         let entries = self.index_entries(tree, &|row| keys.binary_search(&row).is_ok())?;
@@ -286,15 +282,15 @@ impl<E: Env> Engine<E> {
         })
     }
 
-    fn index_entries(&self, tree: &Tree<E>, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<FoundEntry<E>>> {
+    fn index_entries(&self, tree: &Tree, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<FoundEntry>> {
         self.find_keyspace(&tree.name).map_or(Ok(Vec::new()), |map| map.index_entries(is_wanted))
     }
 }
 
 /// Deletes the index entries of lost rows. Such a row has not been written since the search, so it still has them.
-fn delete_entries<E: Env>(
-    transaction: &mut Transaction<E>,
-    entries: &[FoundEntry<E>],
+fn delete_entries(
+    transaction: &mut Transaction,
+    entries: &[FoundEntry],
     is_lost: impl Fn(&[u8]) -> bool,
 ) -> Result<()> {
     for (index, key, _) in entries.iter().filter(|(.., row)| is_lost(row)) {

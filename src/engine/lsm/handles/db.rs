@@ -1,6 +1,6 @@
-//! [`Engine`]: the main database handle, which delegates to the other modules.
+//! [`DB`]: the main database handle, which delegates to the other modules.
 //!
-//! Used on any thread. A call after [`close`](Engine::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing
+//! Used on any thread. A call after [`close`](DB::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing
 //! iterators and values remain usable.
 
 pub use crate::lsm::core::commit::CommitInfo;
@@ -10,7 +10,6 @@ use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
 use crate::log::Lsn;
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::{Durability, KeyspaceOptions, Options, WriteOptions};
@@ -26,14 +25,12 @@ use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::estimate::RangeTotals;
 use crate::lsm::versions::tree::TreeState;
+use aidb_env::Env;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// A database that runs on the real operating system. This is the type that most applications use.
-pub type DB = Engine<StdEnv>;
 
 /// A durable, ordered map of byte strings. Clones are cheap and share one engine, which closes when the last clone is
 /// dropped.
@@ -50,21 +47,16 @@ pub type DB = Engine<StdEnv>;
 /// db.close()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Engine<E: Env>(pub(in crate::lsm) Arc<EngineHandle<E>>);
+#[derive(Clone)]
+pub struct DB(pub(in crate::lsm) Arc<EngineHandle>);
 
-impl<E: Env> Clone for Engine<E> {
-    fn clone(&self) -> Engine<E> {
-        Engine(Arc::clone(&self.0))
-    }
-}
-
-impl<E: Env> std::fmt::Debug for Engine<E> {
+impl std::fmt::Debug for DB {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Engine").field("path", &self.path()).finish_non_exhaustive()
+        f.debug_struct("DB").field("path", &self.path()).finish_non_exhaustive()
     }
 }
 
-impl Engine<StdEnv> {
+impl DB {
     /// Opens the engine in directory `path`, creating it unless [`Options::create_if_missing`] is off.
     ///
     /// If your process forks, open the database afterward, because its threads do not survive a fork. Daemonizing with
@@ -78,21 +70,18 @@ impl Engine<StdEnv> {
     /// [`Corruption`](crate::ErrorKind::Corruption) naming the file if durable data is corrupt or missing, or an I/O
     /// error. A failed open never loses data.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<DB> {
-        Engine::open_in(StdEnv, path, options)
+        DB::open_in(Env::current(), path, options)
     }
-}
 
-impl<E: Env> Engine<E> {
     /// Opens the engine in directory `path` of `env`.
     ///
     /// # Errors
-    /// Same as [`Engine::open`].
-    pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
+    /// Same as [`DB::open`].
+    pub fn open_in(env: Env, path: impl AsRef<Path>, options: Options) -> Result<DB> {
         Self::open_dir(env, path.as_ref(), options, Declarations::default())
     }
 
-    #[inline(never)]
-    pub(super) fn open_dir(env: E, path: &Path, options: Options, declarations: Declarations) -> Result<Engine<E>> {
+    pub(super) fn open_dir(env: Env, path: &Path, options: Options, declarations: Declarations) -> Result<DB> {
         declarations.validate(&options)?;
         let mut core = recovery::open(env, path, options)?;
         core.prefix_filters = declarations.prefix_filters();
@@ -100,7 +89,7 @@ impl<E: Env> Engine<E> {
         core.fit_cache();
 
         // From here on, dropping the handle stops any threads that have been started.
-        let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core), declarations)));
+        let engine = DB(Arc::new(EngineHandle::new(Arc::clone(&core), declarations)));
 
         // Apply the declared keyspace options and disk limit before a flush or compaction can start.
         let (existing, missing): (Vec<&str>, Vec<&str>) =
@@ -126,32 +115,32 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns the environment that the engine runs in, which [holds](Env::hold_dir) the engine's directories.
-    pub fn env(&self) -> &E {
+    pub fn env(&self) -> &Env {
         &self.own().env
     }
 
     /// Returns the core that this handle was created with. In a forked child, that core rejects all calls.
     #[inline]
-    pub(in crate::lsm) fn own(&self) -> &Core<E> {
+    pub(in crate::lsm) fn own(&self) -> &Core {
         &self.0.core
     }
 
     /// Returns the engine that should serve calls: this one or, in a forked child, the reopened one.
     #[inline]
-    pub(in crate::lsm) fn here(&self) -> &Engine<E> {
+    pub(in crate::lsm) fn here(&self) -> &DB {
         let own = self.own();
-        if own.forks == own.env.forks() { self } else { self.0.in_child().map_or(self, Engine::here) }
+        if own.forks == aidb_env::forks() { self } else { self.0.in_child().map_or(self, DB::here) }
     }
 
     /// Returns the core that should serve calls in this process.
     #[inline]
-    pub(in crate::lsm) fn core(&self) -> &Core<E> {
+    pub(in crate::lsm) fn core(&self) -> &Core {
         self.here().own()
     }
 
     /// Returns a reader for the default keyspace.
     #[inline]
-    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+    pub(super) fn reader(&self) -> TreeReader<'_> {
         let core = self.core();
         TreeReader::new(core, &core.tree, None)
     }
@@ -159,7 +148,7 @@ impl<E: Env> Engine<E> {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`].
+    /// Same as [`DB::write_opt`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -174,7 +163,7 @@ impl<E: Env> Engine<E> {
     /// Removes `key`, whether it exists or not.
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`].
+    /// Same as [`DB::write_opt`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -188,7 +177,7 @@ impl<E: Env> Engine<E> {
     /// deleted.
     ///
     /// Iterators and snapshots keep seeing values that had not expired when they were created, and compaction
-    /// eventually frees the space. Operands [merged](Engine::merge) onto the value expire with it, and the next merge
+    /// eventually frees the space. Operands [merged](DB::merge) onto the value expire with it, and the next merge
     /// starts from an absent value. Expiry does not cause transaction conflicts.
     ///
     /// The TTL has microsecond resolution and is unaffected by wall clock jumps while the database is open. Time spent
@@ -208,7 +197,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`]; the maximum length of the value is 8 bytes less than usual.
+    /// Same as [`DB::write_opt`]; the maximum length of the value is 8 bytes less than usual.
     ///
     /// # Durability
     /// Determined by [`Options::durability`]. Expired values stay expired after a clean shutdown. After a crash they
@@ -220,7 +209,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Merges `operand` onto the value of `key` with [`Options::merge_operator`], without reading the value first. The
-    /// value keeps its [expiry time](Engine::put_with_ttl).
+    /// value keeps its [expiry time](DB::put_with_ttl).
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -234,7 +223,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator,
+    /// Same as [`DB::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator,
     /// or a different one than for earlier merges: nothing was written. If the operator cannot merge the operand, reads
     /// of the key report it.
     ///
@@ -263,7 +252,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`]. The key length limit applies to both bounds.
+    /// Same as [`DB::write_opt`]. The key length limit applies to both bounds.
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -299,7 +288,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Fails if [`Engine::get`] would fail for any of the keys.
+    /// Fails if [`DB::get`] would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.reader().get_many(&Vec::from_iter(keys))
     }
@@ -311,7 +300,7 @@ impl<E: Env> Engine<E> {
     /// or a blob file, and not every OS reports what is cached. Errors are reported by the get.
     pub fn prefetch(&self, key: impl AsRef<[u8]>) -> bool {
         let core = self.core();
-        core.check_open().is_err() || core.tree.load(&core.env).prefetch(key.as_ref())
+        core.check_open().is_err() || core.tree.load().prefetch(key.as_ref())
     }
 
     /// Returns whether enough reads wait for the device that it pays to [prefetch](Self::prefetch) them.
@@ -338,13 +327,13 @@ impl<E: Env> Engine<E> {
     pub fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
         let core = self.core();
         core.check_open().ok()?;
-        core.tree.load(&core.env).range_totals(from, to, tables_max)
+        core.tree.load().range_totals(from, to, tables_max)
     }
 
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.reader().contains(key.as_ref())
     }
@@ -363,7 +352,8 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`].
+    /// Same as [`DB::write_opt`].
+    #[inline]
     pub fn write(&self, batch: WriteBatch) -> Result<CommitInfo> {
         self.write_opt(batch, WriteOptions::default())
     }
@@ -380,6 +370,7 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// Determined by `options.durability` or else by [`Options::durability`], see [`Durability`]. Recovery never
     /// restores later writes without this one.
+    #[inline]
     pub fn write_opt(&self, batch: WriteBatch, options: WriteOptions) -> Result<CommitInfo> {
         let core = self.core();
         let durability = options.durability.unwrap_or(core.options.durability);
@@ -397,8 +388,7 @@ impl<E: Env> Engine<E> {
     /// Returns once the log is durable up to `lsn`, a [`CommitInfo::lsn`]. One sync serves all waiting callers.
     ///
     /// # Errors
-    /// Same as [`Engine::persist`].
-    #[inline(never)]
+    /// Same as [`DB::persist`].
     pub fn sync_to(&self, lsn: Lsn) -> Result<()> {
         let core = self.core();
         core.options.check_durability(Durability::Sync)?;
@@ -440,7 +430,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Takes a consistent point-in-time snapshot, which keeps the engine open.
-    pub fn snapshot(&self) -> Snapshot<E> {
+    pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(self.here().clone(), Core::readable)
     }
 
@@ -456,7 +446,7 @@ impl<E: Env> Engine<E> {
     /// The active segment is kept.
     ///
     /// # Errors
-    /// Same as [`flush`](Engine::flush).
+    /// Same as [`flush`](DB::flush).
     pub fn cleanup_wal(&self) -> Result<u64> {
         let bytes = || self.core().log.segments().iter().map(|segment| segment.file_bytes).sum::<u64>();
         let before = bytes();
@@ -471,7 +461,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
-    #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         let core = self.core();
         core.flush_and_wait(None)?;
@@ -487,7 +476,7 @@ impl<E: Env> Engine<E> {
     /// compactions continue meanwhile, and closing the database cancels it.
     ///
     /// # Errors
-    /// Same as [`Engine::force_compaction`].
+    /// Same as [`DB::force_compaction`].
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         let core = self.core();
         ManualCompaction::of_range(core, &core.tree, &Bounds::from_range(&range))
@@ -497,7 +486,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// The directory could not be listed, or the engine is closed.
-    #[inline(never)]
     pub fn validate_integrity(&self) -> Result<IntegrityReport> {
         IntegrityCheck::run(self.core())
     }
@@ -522,7 +510,6 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns counters and sizes; see [`Statistics`].
-    #[inline(never)]
     pub fn statistics(&self) -> Statistics {
         self.core().statistics()
     }
@@ -579,11 +566,10 @@ impl<E: Env> Engine<E> {
 }
 
 /// Methods used by the command layer.
-impl<E: Env> Engine<E> {
+impl DB {
     /// Commits a non-empty batch with [`Durability::Os`]. May call `ordered` once the batch's WAL position is fixed,
     /// before it becomes visible. `ordered` must not wait for a later commit.
     #[doc(hidden)]
-    #[inline(never)]
     pub fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
@@ -592,7 +578,7 @@ impl<E: Env> Engine<E> {
     /// Waits until the batches that were [ordered](Self::write_in_order) so far are visible.
     #[doc(hidden)]
     pub fn await_ordered(&self) {
-        self.core().pipeline.drain(self.env());
+        self.core().pipeline.drain();
     }
 
     /// Prefetches filter blocks for upcoming gets of `keys`, so that their CPU cache misses overlap.
@@ -600,7 +586,7 @@ impl<E: Env> Engine<E> {
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let core = self.core();
         if core.check_open().is_ok() {
-            let current = core.tree.load(&core.env);
+            let current = core.tree.load();
             for key in keys {
                 current.warm(key);
             }
@@ -609,9 +595,8 @@ impl<E: Env> Engine<E> {
 }
 
 /// Two-phase writes, which let one thread apply many batches and then wait for a single sync.
-impl<E: Env> Engine<E> {
+impl DB {
     /// Commits `batch` without waiting for the sync.
-    #[inline(never)]
     pub(crate) fn begin_write(&self, batch: WriteBatch, options: WriteOptions) -> Result<VisibleCommit> {
         let core = self.core();
         let durability = options.durability.unwrap_or(core.options.durability);
@@ -620,7 +605,6 @@ impl<E: Env> Engine<E> {
     }
 
     /// Waits until the write is as durable as requested.
-    #[inline(never)]
     pub(crate) fn finish_write(&self, commit: VisibleCommit) -> Result<CommitInfo> {
         self.core().finish_commit(commit)
     }

@@ -1,9 +1,8 @@
 //! APIs for an application that keeps the engine's files within a [`DiskLimit`].
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::{Env, EnvCondvar};
 use crate::lsm::config::disk_limit::DiskLimit;
 use crate::lsm::core::compaction::{ShadowedBytes, garbage};
 use crate::lsm::data::ttl::ReadPoint;
@@ -19,7 +18,7 @@ pub struct DiskUsage {
 }
 
 #[doc(hidden)]
-impl<E: Env> Engine<E> {
+impl DB {
     /// Keeps garbage, the WAL and compaction output within their shares of `limit`. The engine itself never deletes or
     /// rejects data to meet it.
     pub fn set_disk_limit(&self, limit: Option<DiskLimit>) {

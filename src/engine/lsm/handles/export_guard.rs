@@ -7,11 +7,11 @@
 //! **Invariant:** an export never makes the engine's disk nearly full. **Checked by**
 //! `an_export_that_does_not_fit_fails_before_writes_are_rejected`.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::export_guard::{ExportGuard, ReserveOwner};
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
 use crate::lsm::core::state::Core;
+use aidb_env::Disk;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use std::sync::Arc;
 /// How far two readings of a disk's free space may differ because of concurrent writes.
 const TOLERANCE_BYTES: u64 = 1 << 20;
 
-impl<E: Env> Engine<E> {
+impl DB {
     #[doc(hidden)]
     pub fn export_guard(&self) -> ExportGuard {
-        ExportGuard::new(Arc::<Core<E>>::downgrade(&self.0.core))
+        ExportGuard::new(Arc::<Core>::downgrade(&self.0.core))
     }
 }
 
-impl<E: Env> ReserveOwner for Core<E> {
+impl ReserveOwner for Core {
     fn admit_export(&self, dir: &Path, bytes: u64) -> Result<()> {
         let room = self.measure_disk_space();
         if bytes <= room.export_bytes || !shares_space(self.env.disk(), &self.dir, dir).unwrap_or(false) {
@@ -41,7 +41,7 @@ impl<E: Env> ReserveOwner for Core<E> {
 /// Returns whether two directories draw on the same free space.
 ///
 /// Comparing device numbers would miss ZFS datasets and btrfs subvolumes, which share a pool.
-fn shares_space(disk: &impl Disk, data_dir: &Path, export_dir: &Path) -> io::Result<bool> {
+fn shares_space(disk: &dyn Disk, data_dir: &Path, export_dir: &Path) -> io::Result<bool> {
     let before = disk.free_space(data_dir)?;
     let export = disk.free_space(export_dir)?;
     let after = disk.free_space(data_dir)?;

@@ -1,11 +1,10 @@
 //! Lets higher layers declare which format features their data uses; see [`Gate`](crate::lsm::files::gate::Gate).
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::Result;
 use crate::base::release::{Need, Release};
-use crate::env::Env;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Marks the database as requiring `need.release` or later. Call this before writing data that older releases
     /// cannot read. Only the first call for a release does any I/O.
     ///

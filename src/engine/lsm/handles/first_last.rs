@@ -3,13 +3,12 @@
 //! Each call costs one seek, plus skipping any tombstones before the entry. A transaction adds the skipped range to its
 //! read set.
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::ops::read_only::ReadOnly;
 use super::snapshot::Snapshot;
 use super::txn::Transaction;
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::versions::db_iter::{DbIterator, Entry};
 
 /// Returns true if `entries` is empty, without loading a value.
@@ -19,11 +18,11 @@ fn is_empty_scan(entries: DbIterator) -> Result<bool> {
     Ok(!cursor.valid())
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Returns true if the default keyspace is empty. There is no `len`, because counting keys requires a full scan.
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
@@ -44,21 +43,21 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
 
-    /// Returns the entry with the largest key; see [`first`](Engine::first).
+    /// Returns the entry with the largest key; see [`first`](DB::first).
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
 }
 
-impl<E: Env> Keyspace<E> {
+impl Keyspace {
     /// Returns true if the keyspace is empty.
     ///
     /// # Errors
@@ -67,7 +66,7 @@ impl<E: Env> Keyspace<E> {
         is_empty_scan(self.iter())
     }
 
-    /// Returns the entry with the smallest key; see [`Engine::first`].
+    /// Returns the entry with the smallest key; see [`DB::first`].
     ///
     /// # Errors
     /// Same as [`Keyspace::get`].
@@ -75,7 +74,7 @@ impl<E: Env> Keyspace<E> {
         self.iter().next().transpose()
     }
 
-    /// Returns the entry with the largest key; see [`Engine::first`].
+    /// Returns the entry with the largest key; see [`DB::first`].
     ///
     /// # Errors
     /// Same as [`Keyspace::get`].
@@ -84,33 +83,33 @@ impl<E: Env> Keyspace<E> {
     }
 }
 
-impl<E: Env> Snapshot<E> {
+impl Snapshot {
     /// Returns true if the default keyspace was empty when the snapshot was taken.
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn is_empty(&self) -> Result<bool> {
         is_empty_scan(self.iter())
     }
 
-    /// Returns the entry that had the smallest key; see [`Engine::first`].
+    /// Returns the entry that had the smallest key; see [`DB::first`].
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn first(&self) -> Result<Option<Entry>> {
         self.iter().next().transpose()
     }
 
-    /// Returns the entry that had the largest key; see [`Engine::first`].
+    /// Returns the entry that had the largest key; see [`DB::first`].
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn last(&self) -> Result<Option<Entry>> {
         self.iter().next_back().transpose()
     }
 }
 
-impl<E: Env> ReadOnly<E> {
+impl ReadOnly {
     /// Returns true if the keyspace was empty as of the last refresh.
     ///
     /// # Errors
@@ -119,7 +118,7 @@ impl<E: Env> ReadOnly<E> {
         is_empty_scan(self.iter())
     }
 
-    /// Returns the entry with the smallest key as of the last refresh; see [`Engine::first`].
+    /// Returns the entry with the smallest key as of the last refresh; see [`DB::first`].
     ///
     /// # Errors
     /// Same as [`ReadOnly::get`].
@@ -127,7 +126,7 @@ impl<E: Env> ReadOnly<E> {
         self.iter().next().transpose()
     }
 
-    /// Returns the entry with the largest key as of the last refresh; see [`Engine::first`].
+    /// Returns the entry with the largest key as of the last refresh; see [`DB::first`].
     ///
     /// # Errors
     /// Same as [`ReadOnly::get`].
@@ -136,7 +135,7 @@ impl<E: Env> ReadOnly<E> {
     }
 }
 
-impl<E: Env> Transaction<E> {
+impl Transaction {
     /// Returns true if there are no keys, taking this transaction's writes into account. The commit conflicts with any
     /// concurrent write at or before the first key found.
     ///
@@ -150,7 +149,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`Transaction::get_in`].
-    pub fn is_empty_in(&self, keyspace: &Keyspace<E>) -> Result<bool> {
+    pub fn is_empty_in(&self, keyspace: &Keyspace) -> Result<bool> {
         is_empty_scan(self.iter_in(keyspace))
     }
 
@@ -167,7 +166,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`Transaction::get_in`].
-    pub fn first_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
+    pub fn first_in(&self, keyspace: &Keyspace) -> Result<Option<Entry>> {
         self.iter_in(keyspace).next().transpose()
     }
 
@@ -184,7 +183,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`Transaction::get_in`].
-    pub fn last_in(&self, keyspace: &Keyspace<E>) -> Result<Option<Entry>> {
+    pub fn last_in(&self, keyspace: &Keyspace) -> Result<Option<Entry>> {
         self.iter_in(keyspace).next_back().transpose()
     }
 }

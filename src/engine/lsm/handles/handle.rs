@@ -6,9 +6,8 @@
 //! parent exits right after the fork and the child reopens the directory. As long as the parent is alive it owns the
 //! directory, and calls in the child fail with an error that says so.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::{Error, ErrorKind, Result, while_dropping};
-use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::config::declarations::Declarations;
 use crate::lsm::config::options::Options;
 use crate::lsm::core::scrub::DataFile;
@@ -22,16 +21,16 @@ const PARENT_POLLS: usize = 400;
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Shared by all clones of an engine, and closes it on drop.
-pub(in crate::lsm) struct EngineHandle<E: Env> {
-    pub(in crate::lsm) core: Arc<Core<E>>,
+pub(in crate::lsm) struct EngineHandle {
+    pub(in crate::lsm) core: Arc<Core>,
     pub(super) declarations: Declarations,
     /// The engine opened in this process, if it is a forked child.
-    child: OnceLock<Engine<E>>,
+    child: OnceLock<DB>,
     has_waited: AtomicBool,
 }
 
-impl<E: Env> EngineHandle<E> {
-    pub(in crate::lsm) fn new(core: Arc<Core<E>>, declarations: Declarations) -> EngineHandle<E> {
+impl EngineHandle {
+    pub(in crate::lsm) fn new(core: Arc<Core>, declarations: Declarations) -> EngineHandle {
         EngineHandle { core, declarations, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
     }
 
@@ -39,7 +38,7 @@ impl<E: Env> EngineHandle<E> {
     /// parent still holds the lock.
     #[cold]
     #[inline(never)]
-    pub(in crate::lsm) fn in_child(&self) -> Option<&Engine<E>> {
+    pub(in crate::lsm) fn in_child(&self) -> Option<&DB> {
         let core = &self.core;
         if core.closing.load(Ordering::Relaxed) {
             return None;
@@ -49,7 +48,7 @@ impl<E: Env> EngineHandle<E> {
         let mut polls_left = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { PARENT_POLLS };
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
-            match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone()) {
+            match DB::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone()) {
                 Ok(engine) => {
                     let _ = self.child.set(engine);
                 }
@@ -63,7 +62,7 @@ impl<E: Env> EngineHandle<E> {
         self.child.get()
     }
 
-    /// Closes the engine; see [`Engine::close`].
+    /// Closes the engine; see [`DB::close`].
     #[inline(never)]
     pub(super) fn close(&self) -> Result<()> {
         let core = &*self.core;
@@ -120,7 +119,7 @@ impl<E: Env> EngineHandle<E> {
     }
 }
 
-impl<E: Env> Drop for EngineHandle<E> {
+impl Drop for EngineHandle {
     fn drop(&mut self) {
         // This is safe during a panic too, because any call that holds an engine lock either borrows a handle or runs
         // on a background thread.

@@ -1,14 +1,14 @@
 //! Reads and changes the [`Identity`] of an open database.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, read_file, write_beside};
 use crate::lsm::core::state::Core;
 use crate::lsm::files::file_names::{IDENTITY, IDENTITY_TEMPORARY};
 use crate::lsm::files::identity::{Identity, new_id};
+use aidb_env::{read_file, write_beside};
 use std::path::{Path, PathBuf};
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Returns a number that changes whenever the data is set back, or 0 if it never was.
     pub(crate) fn rollback_id(&self) -> Result<u64> {
         let core = self.core();
@@ -22,7 +22,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns the result of `change`, once that is durable.
     pub(in crate::lsm) fn change_identity(&self, change: &dyn Fn(Identity) -> Identity) -> Result<Identity> {
         let _exclusive = self.manifest.lock();

@@ -1,16 +1,16 @@
 //! In-memory databases, mostly for tests.
 
-use super::db::{DB, Engine};
+use super::db::DB;
 use crate::base::Result;
-use crate::env::{StdEnv, new_dir_in_memory};
 use crate::lsm::config::options::Options;
+use aidb_env::{Env, new_dir_in_memory};
 
-impl Engine<StdEnv> {
+impl DB {
     /// Opens an empty in-memory database, for tests and temporary data. It has the same type and API as one on disk.
     ///
     /// The data is lost when the database is closed or its last clone is dropped, and a forked child cannot use it. Its
-    /// [`path`](Engine::path) does not exist in the file system. To persist it, write a
-    /// [checkpoint](Engine::checkpoint) or [backup](Engine::backup) to disk.
+    /// [`path`](DB::path) does not exist in the file system. To persist it, write a
+    /// [checkpoint](DB::checkpoint) or [backup](DB::backup) to disk.
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -30,6 +30,6 @@ impl Engine<StdEnv> {
     /// # Durability
     /// None: nothing survives the process, whatever the options are. Requested syncs cost almost nothing.
     pub fn open_in_memory(options: Options) -> Result<DB> {
-        Engine::open_in(StdEnv, new_dir_in_memory(), Options { create_if_missing: true, ..options })
+        DB::open_in(Env::current(), new_dir_in_memory(), Options { create_if_missing: true, ..options })
     }
 }

@@ -4,13 +4,12 @@
 //! spans keyspaces therefore commits atomically, and a snapshot sees all of them at one point in time. Keyspaces are
 //! created and dropped by the commit leader, and the change is durable before the call returns.
 
-use super::db::Engine;
+use super::db::DB;
 use super::map_support::{dependent_trees, note_indexes};
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
 use crate::lsm::config::declarations::check_keyspace_name;
 use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::commit::{Leader, LeaderMemtable};
@@ -30,6 +29,7 @@ use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::tree::{ActiveMemtable, RecoveredTree, Tree, TreeState};
 use crate::lsm::versions::version::Version;
+use aidb_env::hooks;
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -51,32 +51,32 @@ use std::time::Duration;
 /// assert!(db.get("7")?.is_none());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Keyspace<E: Env = StdEnv> {
-    engine: Engine<E>,
+pub struct Keyspace {
+    engine: DB,
     /// An upgrade may have replaced it, so use [`tree`](Self::tree).
-    tree: Arc<Tree<E>>,
+    tree: Arc<Tree>,
 }
 
-impl<E: Env> Clone for Keyspace<E> {
-    fn clone(&self) -> Keyspace<E> {
+impl Clone for Keyspace {
+    fn clone(&self) -> Keyspace {
         Keyspace { engine: self.engine.clone(), tree: Arc::clone(self.tree()) }
     }
 }
 
-impl<E: Env> std::fmt::Debug for Keyspace<E> {
+impl std::fmt::Debug for Keyspace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Keyspace").field("name", &self.tree.name).field("engine", &self.engine).finish()
     }
 }
 
-impl<E: Env> Keyspace<E> {
+impl Keyspace {
     /// Returns the keyspace name.
     pub fn name(&self) -> &str {
         &self.tree.name
     }
 
     /// Returns the keyspace ID, which is never reused within a database. A map gets a new one when its rows are
-    /// [migrated](Engine::migrate).
+    /// [migrated](DB::migrate).
     pub fn id(&self) -> u32 {
         self.tree().id
     }
@@ -85,21 +85,21 @@ impl<E: Env> Keyspace<E> {
         &self.engine.own().identity
     }
 
-    pub(in crate::lsm) fn core(&self) -> &Core<E> {
+    pub(in crate::lsm) fn core(&self) -> &Core {
         self.engine.own()
     }
 
-    pub(crate) fn engine(&self) -> &Engine<E> {
+    pub(crate) fn engine(&self) -> &DB {
         &self.engine
     }
 
-    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+    pub(super) fn reader(&self) -> TreeReader<'_> {
         TreeReader::new(self.core(), self.tree(), None)
     }
 
     /// Returns a reader for this keyspace as of `snapshot`, or for its latest state if that is `None`.
     #[inline]
-    pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
+    pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot>) -> Result<TreeReader<'a>> {
         let tree = self.tree();
         match snapshot {
             Some(snapshot) => {
@@ -114,7 +114,6 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Starts a flush without waiting for it, so that a rare write does not keep the log from being trimmed.
-    #[inline(never)]
     pub(crate) fn start_flush(&self) {
         let core = self.core();
         core.run_as_leader(|leader| {
@@ -130,14 +129,14 @@ impl<E: Env> Keyspace<E> {
     }
 
     #[inline]
-    pub(in crate::lsm) fn tree(&self) -> &Arc<Tree<E>> {
+    pub(in crate::lsm) fn tree(&self) -> &Arc<Tree> {
         self.tree.latest()
     }
 
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// Same as [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// Same as [`DB::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
     /// dropped.
     ///
     /// # Durability
@@ -163,23 +162,23 @@ impl<E: Env> Keyspace<E> {
         self.write(batch)
     }
 
-    /// Sets `key` to `value` until `ttl` after the commit; see [`Engine::put_with_ttl`].
+    /// Sets `key` to `value` until `ttl` after the commit; see [`DB::put_with_ttl`].
     ///
     /// # Errors
     /// Same as [`put`](Keyspace::put); the maximum length of the value is 8 bytes less than usual.
     ///
     /// # Durability
-    /// Same as [`Engine::put_with_ttl`].
+    /// Same as [`DB::put_with_ttl`].
     pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.put_with_ttl_in(self, key, value, ttl);
         self.write(batch)
     }
 
-    /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
+    /// Merges `operand` onto the value of `key`; see [`DB::merge`].
     ///
     /// # Errors
-    /// Same as [`Engine::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`DB::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     ///
     /// # Durability
     /// Same as [`put`](Keyspace::put).
@@ -189,7 +188,7 @@ impl<E: Env> Keyspace<E> {
         self.write(batch)
     }
 
-    /// Removes every key in `range` with one operation; see [`Engine::delete_range`].
+    /// Removes every key in `range` with one operation; see [`DB::delete_range`].
     ///
     /// # Errors
     /// Same as [`Keyspace::put`]. The key length limit applies to both bounds.
@@ -205,12 +204,12 @@ impl<E: Env> Keyspace<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Same as [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`DB::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.reader().get(key.as_ref())
     }
 
-    /// Looks up all `keys` at a single point in time; see [`Engine::multi_get`].
+    /// Looks up all `keys` at a single point in time; see [`DB::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Keyspace::get) would fail for any of the keys.
@@ -226,7 +225,7 @@ impl<E: Env> Keyspace<E> {
         self.reader().contains(key.as_ref())
     }
 
-    /// Iterates over all keys in order; see [`Engine::iter`].
+    /// Iterates over all keys in order; see [`DB::iter`].
     pub fn iter(&self) -> DbIterator {
         self.range::<[u8; 0]>(..)
     }
@@ -249,7 +248,7 @@ impl<E: Env> Keyspace<E> {
     /// Flushes this keyspace's memtables and waits for completion.
     ///
     /// # Errors
-    /// Same as [`Engine::flush`].
+    /// Same as [`DB::flush`].
     pub fn flush(&self) -> Result<()> {
         self.engine.own().flush_and_wait(Some(self.id()))
     }
@@ -257,17 +256,16 @@ impl<E: Env> Keyspace<E> {
     /// Flushes, then compacts every table down to the last level in use, and waits for it.
     ///
     /// # Errors
-    /// Same as [`Engine::force_compaction`].
-    #[inline(never)]
+    /// Same as [`DB::force_compaction`].
     pub fn force_compaction(&self) -> Result<()> {
         self.flush()?;
         ManualCompaction::of_all(self.core(), std::slice::from_ref(self.tree()))
     }
 
-    /// Like [`Engine::compact_range`], for this keyspace.
+    /// Like [`DB::compact_range`], for this keyspace.
     ///
     /// # Errors
-    /// Same as [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// Same as [`DB::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
     /// dropped.
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         ManualCompaction::of_range(self.core(), self.tree(), &Bounds::from_range(&range))
@@ -279,7 +277,7 @@ impl<E: Env> Keyspace<E> {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Returns the keyspace `name`, creating it if it does not exist.
     ///
     /// The fields that are set in `options` apply to all handles of the keyspace from now on. The others keep the value
@@ -292,28 +290,25 @@ impl<E: Env> Engine<E> {
     ///
     /// # Durability
     /// A new keyspace is on disk when the call returns.
-    #[inline(never)]
-    pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
+    pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace> {
         check_keyspace_name(name)?;
         Keyspace::open(self.here(), name, options)
     }
 
     /// Returns the keyspace `name` if it exists. This creates nothing and changes no options.
-    #[inline(never)]
-    pub fn find_keyspace(&self, name: &str) -> Option<Keyspace<E>> {
+    pub fn find_keyspace(&self, name: &str) -> Option<Keyspace> {
         let engine = self.here();
         let tree = find(&engine.own().state.lock(), name)?;
         Some(Keyspace { engine: engine.clone(), tree })
     }
 
-    pub(crate) fn default_keyspace(&self) -> Keyspace<E> {
+    pub(crate) fn default_keyspace(&self) -> Keyspace {
         let engine = self.here().clone();
         Keyspace { tree: Arc::clone(&engine.own().tree), engine }
     }
 
     /// Returns a keyspace that is never given options, creating it if necessary.
-    #[inline(never)]
-    pub(crate) fn internal_keyspace(&self, name: &str) -> Result<Keyspace<E>> {
+    pub(crate) fn internal_keyspace(&self, name: &str) -> Result<Keyspace> {
         let core = self.core();
         let tree = core.run_as_leader(|leader| {
             core.check_running()?;
@@ -347,14 +342,14 @@ impl<E: Env> Engine<E> {
     }
 }
 
-fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
+fn find(state: &State, name: &str) -> Option<Arc<Tree>> {
     note_indexes(state, name);
     state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
 }
 
 /// Creating and dropping keyspaces.
-impl<E: Env> Keyspace<E> {
-    fn open(engine: &Engine<E>, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
+impl Keyspace {
+    fn open(engine: &DB, name: &str, options: KeyspaceOptions) -> Result<Keyspace> {
         let core = engine.own();
         options.over(&core.options).validate()?;
         core.check_caller()?;
@@ -388,7 +383,7 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Persists a new keyspace and then makes it visible. Running as the commit leader excludes concurrent creation.
-    fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
+    fn create(core: &Core, leader: &mut Leader, name: &str) -> Result<Arc<Tree>> {
         let mut manifest = core.manifest.lock();
         let id = core.next_keyspace_id(Some(name))?;
         let next = id + 1;
@@ -408,14 +403,13 @@ impl<E: Env> Keyspace<E> {
             add_tree(engine_state, state);
         })?;
 
-        core.env.reached("lsm.keyspace_created");
+        hooks::reached("lsm.keyspace_created");
         leader.memtables.add(leader_memtable);
         Ok(tree)
     }
 
     /// Durably drops the keyspace `name` and those that belong to it. Returns false if it does not exist.
-    #[inline(never)]
-    fn remove(core: &Core<E>, name: &str) -> Result<bool> {
+    fn remove(core: &Core, name: &str) -> Result<bool> {
         core.check_writer()?;
         core.check_running()?;
         core.run_as_leader(|leader| {
@@ -427,7 +421,7 @@ impl<E: Env> Keyspace<E> {
                 [dependent_trees(&state, tree.id), vec![tree]].concat()
             };
 
-            let dropped = |tree: &Arc<Tree<E>>| TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
+            let dropped = |tree: &Arc<Tree>| TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
             let edit = VersionEdit { trees: trees.iter().map(dropped).collect(), ..VersionEdit::default() };
             core.commit_edit(&mut manifest, &edit, |state| {
                 for tree in &trees {
@@ -444,7 +438,7 @@ impl<E: Env> Keyspace<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Returns the ID for a new keyspace, after checking that `name` is free. The caller must be the commit leader.
     pub(super) fn next_keyspace_id(&self, name: Option<&str>) -> Result<u32> {
         if !self.options.wal {
@@ -465,13 +459,13 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns a tree that has no entries up to `flushed`.
-    pub(super) fn empty_tree(&self, id: u32, name: &str, flushed: SeqNum) -> TreeState<E> {
+    pub(super) fn empty_tree(&self, id: u32, name: &str, flushed: SeqNum) -> TreeState {
         let options = self.options_with(&KeyspaceOptions::default());
         let empty = RecoveredTree {
             version: Version::empty(self.options.levels_max),
             flushed,
             merge_operator: None,
-            memtable: ActiveMemtable::new(&self.env, options.memtable_bytes),
+            memtable: ActiveMemtable::new(options.memtable_bytes),
             immutables: VecDeque::new(),
         };
         Tree::open(id, name.to_owned(), options, empty)
@@ -479,7 +473,7 @@ impl<E: Env> Core<E> {
 }
 
 /// Makes a keyspace visible whose creation is in the MANIFEST.
-pub(super) fn add_tree<E: Env>(state: &mut State<E>, tree_state: TreeState<E>) {
+pub(super) fn add_tree(state: &mut State, tree_state: TreeState) {
     let tree = Arc::clone(&tree_state.tree);
     state.index.add(&tree_state, &state.options);
     state.trees.insert(tree.id, tree_state);
@@ -487,7 +481,7 @@ pub(super) fn add_tree<E: Env>(state: &mut State<E>, tree_state: TreeState<E>) {
 }
 
 /// Forgets a keyspace whose removal is in the MANIFEST, and makes its files obsolete.
-pub(super) fn remove_tree<E: Env>(core: &Core<E>, state: &mut State<E>, tree: &Tree<E>) {
+pub(super) fn remove_tree(core: &Core, state: &mut State, tree: &Tree) {
     state.index.names.remove(&tree.name);
     note_indexes(state, &tree.name);
     if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
@@ -498,31 +492,31 @@ pub(super) fn remove_tree<E: Env>(core: &Core<E>, state: &mut State<E>, tree: &T
 }
 
 /// Ends the watches of a dropped keyspace, and frees its memory.
-pub(super) fn release_tree<E: Env>(core: &Core<E>, leader: &mut Leader<E>, tree: &Tree<E>) {
+pub(super) fn release_tree(core: &Core, leader: &mut Leader, tree: &Tree) {
     let error = tree.check_not_dropped().expect_err("the keyspace was dropped");
     core.watches.end(tree.id, &Bounds::default(), &WatchEnd::Failed(error));
-    tree.forget(&core.env);
+    tree.forget();
     leader.memtables.remove(tree.id);
 }
 
 impl WriteBatch {
     /// Sets `key` to `value` in `keyspace`.
-    pub fn put_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+    pub fn put_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let key = key.as_ref();
         let value = value.as_ref();
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value });
     }
 
     /// Removes `key` in `keyspace`, whether it exists or not.
-    pub fn delete_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) {
+    pub fn delete_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) {
         let key = key.as_ref();
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] });
     }
 
     /// Sets `key` to `value` in `keyspace`. The value expires `ttl` after the commit.
-    pub fn put_with_ttl_in<E: Env>(
+    pub fn put_with_ttl_in(
         &mut self,
-        keyspace: &Keyspace<E>,
+        keyspace: &Keyspace,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         ttl: Duration,
@@ -534,14 +528,14 @@ impl WriteBatch {
     }
 
     /// Merges `operand` onto the value of `key` in `keyspace`.
-    pub fn merge_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
+    pub fn merge_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
         let key = key.as_ref();
         let value = operand.as_ref();
         self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Merge, key, value });
     }
 
     /// Removes every key of `keyspace` in `range` with one operation; see [`delete_range`](WriteBatch::delete_range).
-    pub fn delete_range_in<E: Env, K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) {
+    pub fn delete_range_in<K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace, range: impl RangeBounds<K>) {
         if let Some((key, value)) = span_of(&range) {
             let key = &key[..];
             let value = &value[..];
@@ -549,7 +543,7 @@ impl WriteBatch {
         }
     }
 
-    fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+    fn push_in(&mut self, keyspace: &Keyspace, operation: Operation<'_>) {
         match keyspace.tree().check_unindexed() {
             Ok(()) => {
                 self.join(keyspace.identity(), &[operation.keyspace]);

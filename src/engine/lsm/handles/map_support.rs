@@ -1,13 +1,12 @@
 //! What typed maps need from keyspaces beyond the public API: hidden index keyspaces, writes that keep an expiry time,
 //! and the fence around a change of format.
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::{Env, MutexGuard};
 use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::expiry_holds::ExpiryHold;
 use crate::lsm::core::state::State;
@@ -18,6 +17,7 @@ use crate::lsm::versions::internal_keyspaces::{
     version_prefix, with_prefix,
 };
 use crate::lsm::versions::tree::{MapHandles, Tree};
+use aidb_env::MutexGuard;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,7 @@ pub(crate) enum Lifetime {
     Forever,
     /// Counted from the commit.
     For(Duration),
-    /// A time on the [TTL clock](Engine::clock).
+    /// A time on the [TTL clock](DB::clock).
     Until(u64),
 }
 
@@ -44,7 +44,7 @@ impl Lifetime {
 }
 
 /// An index, the key of an entry in it, and the key of that entry's row.
-pub(super) type FoundEntry<E> = (Keyspace<E>, Vec<u8>, Vec<u8>);
+pub(super) type FoundEntry = (Keyspace, Vec<u8>, Vec<u8>);
 
 /// Returns the ID of the map that the keyspace `name` is an index of, if it is one.
 pub(super) fn map_of_index(name: &str) -> Option<u32> {
@@ -52,7 +52,7 @@ pub(super) fn map_of_index(name: &str) -> Option<u32> {
 }
 
 /// Updates `has_indexes` for the keyspace `name`, or for its map if it is an index.
-pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
+pub(super) fn note_indexes(state: &State, name: &str) {
     let is_internal = name.starts_with(INDEX_KEYSPACE_PREFIX);
     let map_id = if is_internal { map_of_index(name) } else { state.index.names.get(name).copied() };
     let Some(map) = map_id.and_then(|id| state.trees.get(&id)) else { return };
@@ -64,27 +64,27 @@ pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
 }
 
 /// Returns the keyspaces that are dropped with the map `id`.
-pub(super) fn dependent_trees<E: Env>(state: &State<E>, id: u32) -> Vec<Arc<Tree<E>>> {
+pub(super) fn dependent_trees(state: &State, id: u32) -> Vec<Arc<Tree>> {
     let prefixes = [index_keyspace_name(id, ""), version_prefix(id)];
     let ids = prefixes.iter().concat_map(|prefix| with_prefix(&state.index.names, prefix));
     ids.map(|(_, id)| Arc::clone(&state.trees[&id].tree)).collect()
 }
 
 /// Keeps all writes, transactions and typed snapshot reads out of a keyspace until it is dropped.
-pub(crate) struct FormatFence<E: Env> {
-    tree: Arc<Tree<E>>,
+pub(crate) struct FormatFence {
+    tree: Arc<Tree>,
     /// What began before this sequence number stays shut out.
     format_seq: u64,
 }
 
-impl<E: Env> FormatFence<E> {
+impl FormatFence {
     /// Notes that the map has changed its format with the commit `seq`.
     pub(crate) fn set_changed_at(&mut self, seq: SeqNum) {
         self.format_seq = seq.0;
     }
 }
 
-impl<E: Env> Drop for FormatFence<E> {
+impl Drop for FormatFence {
     fn drop(&mut self) {
         if !self.tree.is_dropped() {
             self.tree.format_seq.store(self.format_seq, Ordering::Release);
@@ -93,25 +93,25 @@ impl<E: Env> Drop for FormatFence<E> {
 }
 
 /// A snapshot, at whose time even the rows that are written later expire no further.
-pub(crate) struct Moment<'a, E: Env> {
-    engine: &'a Engine<E>,
-    pub(crate) snapshot: Snapshot<E>,
+pub(crate) struct Moment<'a> {
+    engine: &'a DB,
+    pub(crate) snapshot: Snapshot,
     _hold: ExpiryHold<'a>,
 }
 
-impl<'a, E: Env> Moment<'a, E> {
-    pub(crate) fn engine(&self) -> &'a Engine<E> {
+impl<'a> Moment<'a> {
+    pub(crate) fn engine(&self) -> &'a DB {
         self.engine
     }
 
     /// Returns the latest rows of `keyspace`, including those that have expired since the moment.
-    pub(crate) fn latest(&self, keyspace: &Keyspace<E>) -> Result<Snapshot<E>> {
+    pub(crate) fn latest(&self, keyspace: &Keyspace) -> Result<Snapshot> {
         Ok(self.engine.snapshot().of(keyspace)?.at_time_of(&self.snapshot))
     }
 }
 
-impl<E: Env> Engine<E> {
-    pub(crate) fn moment(&self) -> Moment<'_, E> {
+impl DB {
+    pub(crate) fn moment(&self) -> Moment<'_> {
         let hold = self.core().expiry_holds.register(self.clock());
         Moment { engine: self, snapshot: self.snapshot(), _hold: hold }
     }
@@ -144,18 +144,18 @@ impl<E: Env> Engine<E> {
         options.unwrap_or(&KeyspaceOptions::default()).over(&core.options).compaction_filter.is_some()
     }
 
-    pub(crate) fn is_same(&self, other: &Engine<E>) -> bool {
+    pub(crate) fn is_same(&self, other: &DB) -> bool {
         Arc::ptr_eq(&self.core().identity, &other.core().identity)
     }
 
     /// Returns the catalog of typed maps, creating it if necessary.
-    pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
+    pub(crate) fn catalog(&self) -> Result<Keyspace> {
         self.internal_keyspace(CATALOG_KEYSPACE)
     }
 }
 
-impl<E: Env> Keyspace<E> {
-    pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, E, MapHandles> {
+impl Keyspace {
+    pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, MapHandles> {
         loop {
             // The holder of the lock may be an upgrade that replaces the tree.
             let tree = self.tree();
@@ -167,7 +167,7 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Raises the fence, after the commits that are in progress, and waits until reads see them.
-    pub(crate) fn fence(&self) -> Result<FormatFence<E>> {
+    pub(crate) fn fence(&self) -> Result<FormatFence> {
         let core = self.core();
         let tree = Arc::clone(self.tree());
         let format_seq = core.run_as_leader(|_| tree.format_seq.swap(u64::MAX, Ordering::AcqRel));
@@ -190,7 +190,7 @@ impl<E: Env> Keyspace<E> {
         with_prefix(&self.core().state.lock().index.names, &prefix).map(|(name, _)| name.to_owned()).collect()
     }
 
-    pub(crate) fn find_index(&self, name: &str) -> Option<Keyspace<E>> {
+    pub(crate) fn find_index(&self, name: &str) -> Option<Keyspace> {
         self.engine().find_keyspace(&index_keyspace_name(self.id(), name))
     }
 
@@ -200,7 +200,7 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Finds the index entries of the rows that `is_wanted` selects, without reading those rows.
-    pub(super) fn index_entries(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<FoundEntry<E>>> {
+    pub(super) fn index_entries(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<FoundEntry>> {
         let mut found = Vec::new();
         for name in self.index_names() {
             let Some(index) = self.find_index(&name) else { continue };
@@ -219,7 +219,6 @@ impl<E: Env> Keyspace<E> {
         Ok(found)
     }
 
-    #[inline(never)]
     pub(crate) fn drop_indexes(&self) -> Result<()> {
         for index in self.index_names() {
             self.engine().drop_keyspace(&index_keyspace_name(self.id(), &index))?;
@@ -231,7 +230,7 @@ impl<E: Env> Keyspace<E> {
 impl WriteBatch {
     /// Makes the commit fail if one of the batch's keyspaces changes its format from now on.
     #[inline]
-    pub(crate) fn pin_formats<E: Env>(&mut self, keyspace: &Keyspace<E>) {
+    pub(crate) fn pin_formats(&mut self, keyspace: &Keyspace) {
         if self.encoded_at().is_none() {
             self.set_encoded_at(keyspace.core().visible());
         }

@@ -10,7 +10,6 @@
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::Env;
 use crate::lsm::data::table::{LookupKey, Table};
 use crate::lsm::data::values::ValueLoader;
 use crate::lsm::metrics::counters::Counters;
@@ -43,7 +42,7 @@ impl<'k> MultiGet<'k> {
     }
 
     /// Looks up the unresolved keys in the index range `keys` that fall within `table`.
-    fn search_table<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
+    fn search_table(&mut self, table: &Table, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
         let MultiGet { pending, found, are_reads_started } = self;
         let covered = || pending[keys.0..keys.1].iter().filter(|lookup| table.info().covers(lookup.key));
         for lookup in &pending[keys.0..keys.1] {
@@ -65,7 +64,7 @@ impl<'k> MultiGet<'k> {
     }
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Returns the visible value of each of `keys`. `view` is only called if some entry is not a plain put or delete.
     pub(in crate::lsm) fn get_many<K: AsRef<[u8]>>(
         &self,

@@ -3,20 +3,19 @@
 //! **Invariant:** nothing waits for a paused compaction, because a pause also lifts the write limits that only a
 //! compaction can relieve. **Checked by** `writes_ingests_and_manual_compactions_proceed_during_a_pause`.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::{Result, while_dropping};
-use crate::env::{Env, StdEnv};
 use std::fmt;
 
 /// Keeps background compactions paused, and the database open, until it is dropped.
 ///
-/// Returned by [`Engine::pause_compactions`].
+/// Returned by [`DB::pause_compactions`].
 #[must_use = "compactions resume as soon as the guard is dropped"]
-pub struct CompactionPause<E: Env = StdEnv> {
-    engine: Engine<E>,
+pub struct CompactionPause {
+    engine: DB,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Pauses background compactions in all keyspaces, and waits for the running ones to finish.
     ///
     /// Use it to keep compaction I/O away from a bulk load or a latency-sensitive phase. Pauses nest: compactions
@@ -38,7 +37,7 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// The database is closed or poisoned, or the caller is a compaction filter or merge operator, which would wait
     /// for itself.
-    pub fn pause_compactions(&self) -> Result<CompactionPause<E>> {
+    pub fn pause_compactions(&self) -> Result<CompactionPause> {
         let engine = self.here();
         let core = engine.own();
         core.check_caller()?;
@@ -52,7 +51,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Drop for CompactionPause<E> {
+impl Drop for CompactionPause {
     fn drop(&mut self) {
         let core = self.engine.own();
         if core.check_open().is_ok() {
@@ -61,7 +60,7 @@ impl<E: Env> Drop for CompactionPause<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for CompactionPause<E> {
+impl fmt::Debug for CompactionPause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CompactionPause").field("engine", &self.engine).finish()
     }

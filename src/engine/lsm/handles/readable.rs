@@ -1,13 +1,12 @@
 //! [`Readable`]: the reads that databases, keyspaces, snapshots and transactions have in common.
 
 use super::byte_range::ByteRange;
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::ops::read_only::ReadOnly;
 use super::snapshot::Snapshot;
 use super::txn::Transaction;
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use std::time::Duration;
@@ -42,7 +41,7 @@ mod sealed {
 /// ```
 ///
 /// # Errors
-/// Every read can fail as [`Engine::get`] does. An iterator returns the error as its last item.
+/// Every read can fail as [`DB::get`] does. An iterator returns the error as its last item.
 pub trait Readable: Sealed {
     /// Returns the value of `key`.
     fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>>;
@@ -69,20 +68,20 @@ pub trait Readable: Sealed {
 
 macro_rules! readable_handles {
     ($($handle:ident),*) => {$(
-        impl<E: Env> $handle<E> {
+        impl $handle {
             /// Iterates over the keys greater than `key`, for example to continue after the last key of a page.
             pub fn after(&self, key: impl AsRef<[u8]>) -> DbIterator {
                 self.iter().after(key)
             }
         }
 
-        impl<E: Env> Sealed for $handle<E> {
+        impl Sealed for $handle {
             fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
                 self.multi_get(keys)
             }
         }
 
-        impl<E: Env> Readable for $handle<E> {
+        impl Readable for $handle {
             #[inline]
             fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
                 $handle::get(self, key)
@@ -103,22 +102,22 @@ macro_rules! readable_handles {
     )*};
 }
 
-readable_handles!(Engine, Keyspace, ReadOnly, Snapshot, Transaction);
+readable_handles!(DB, Keyspace, ReadOnly, Snapshot, Transaction);
 
 /// A keyspace as seen through a snapshot, transaction or batch. Their `map` methods return views of it.
 #[derive(Debug)]
-pub struct Scoped<'a, S, E: Env = StdEnv> {
+pub struct Scoped<'a, S> {
     pub(crate) scope: S,
-    pub(crate) keyspace: &'a Keyspace<E>,
+    pub(crate) keyspace: &'a Keyspace,
 }
 
-impl<E: Env> Sealed for Scoped<'_, &Snapshot<E>, E> {
+impl Sealed for Scoped<'_, &Snapshot> {
     fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
         self.keyspace.reader_at(Some(self.scope))?.get_many(keys)
     }
 }
 
-impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
+impl Readable for Scoped<'_, &Snapshot> {
     fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.keyspace.reader_at(Some(self.scope))?.get(key.as_ref())
     }
@@ -140,13 +139,13 @@ impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
     }
 }
 
-impl<E: Env> Sealed for Scoped<'_, &mut Transaction<E>, E> {
+impl Sealed for Scoped<'_, &mut Transaction> {
     fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
         self.scope.multi_get_in(self.keyspace, keys)
     }
 }
 
-impl<E: Env> Readable for Scoped<'_, &mut Transaction<E>, E> {
+impl Readable for Scoped<'_, &mut Transaction> {
     fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.scope.get_in(self.keyspace, key)
     }

@@ -5,7 +5,6 @@
 use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::Env;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::ttl::format::time_left;
 use crate::lsm::data::ttl::{self, ReadPoint};
@@ -15,29 +14,30 @@ use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
 use crate::lsm::versions::swap_cell::SwapGuard;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{SuperSource, SuperVersion};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Reads one keyspace at one point in time.
-pub(crate) struct TreeReader<'a, E: Env> {
-    core: &'a Core<E>,
-    tree: &'a Tree<E>,
+pub(crate) struct TreeReader<'a> {
+    core: &'a Core,
+    tree: &'a Tree,
     /// The snapshot to read at, or `None` for the latest state.
-    snapshot: Option<&'a Snapshot<E>>,
+    snapshot: Option<&'a Snapshot>,
     /// Whether the latest state includes commits that are not [readable](Core::readable) yet.
     sees_unsynced: bool,
 }
 
-impl<'a, E: Env> TreeReader<'a, E> {
+impl<'a> TreeReader<'a> {
     #[inline]
-    pub(super) fn new(core: &'a Core<E>, tree: &'a Tree<E>, snapshot: Option<&'a Snapshot<E>>) -> TreeReader<'a, E> {
+    pub(super) fn new(core: &'a Core, tree: &'a Tree, snapshot: Option<&'a Snapshot>) -> TreeReader<'a> {
         TreeReader { core, tree, snapshot, sees_unsynced: false }
     }
 
     /// Includes the commits that still await their sync. The caller must not report what it reads before that.
     #[inline]
-    pub(crate) fn with_unsynced(self) -> TreeReader<'a, E> {
+    pub(crate) fn with_unsynced(self) -> TreeReader<'a> {
         TreeReader { sees_unsynced: true, ..self }
     }
 
@@ -74,7 +74,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
         let (current, seq) = self.borrow_current().ok()?;
         let value = current.get_cached(key, seq, &core.counters, || self.time())?;
 
-        core.timings.count_get(&core.env);
+        core.timings.count_get();
         core.timings.end(&core.env, Timed::Get, started);
         Some(value)
     }
@@ -91,11 +91,11 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Like [`current`](Self::current), but only borrows the super-version, which is cheaper for point lookups.
     #[inline(always)]
-    fn borrow_current(&self) -> Result<(SwapGuard<'a, E, SuperVersion<E>>, SeqNum)> {
+    fn borrow_current(&self) -> Result<(SwapGuard<'a, SuperVersion>, SeqNum)> {
         let TreeReader { core, tree, snapshot, .. } = *self;
         let (current, seq) = match snapshot {
             Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
-            None => self.load_latest(|| tree.load(&core.env)),
+            None => self.load_latest(|| tree.load()),
         };
         tree.check_not_dropped()?;
         core.report_debt(tree, &current.version);
@@ -106,7 +106,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     pub(crate) fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Value>>> {
         let core = self.core;
         self.core.check_open()?;
-        planted!(core.env, "multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
+        planted!("multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
 
         let (current, seq) = self.borrow_current()?;
         current.get_many(keys, seq, &core.counters, || self.view_at(seq))
@@ -172,22 +172,22 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
         // Load this first, because later commits may go to a memtable that is not part of `current`.
         let visible_seq = snapshot.map_or_else(|| self.latest_seq(), |snapshot| snapshot.at().seq);
-        let open = |current: Arc<SuperVersion<E>>, at, bounds: Bounds| {
+        let open = |current: Arc<SuperVersion>, at, bounds: Bounds| {
             current.version.count_scan(&bounds);
             core.report_debt(tree, &current.version);
             let view = ReadView { skip_ranges: tree.skip_range_reader(visible_seq), ..ReadView::at(at, tree.merger()) };
             DbIterator::new(Box::new(SuperSource(current)), view, bounds)
         };
 
-        planted!(core.env, "iterator_moment_first" => if snapshot.is_none() {
+        planted!("iterator_moment_first" => if snapshot.is_none() {
             let at = core.at(visible_seq);
-            core.env.race_point();
+            hooks::race_point();
             return match self.current() {
                 Ok((current, _)) => open(current, at, bounds),
                 Err(error) => DbIterator::failed(error, bounds),
             };
         });
-        core.env.race_point();
+        hooks::race_point();
         match self.current() {
             Ok((current, seq)) => open(current, ReadPoint { seq, time: self.time() }, bounds),
             Err(error) => DbIterator::failed(error, bounds),
@@ -211,7 +211,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     ///
     /// Fails if the keyspace was dropped. That is checked last, because a dropped tree then gets an empty super-version.
     #[inline]
-    fn current(&self) -> Result<(Arc<SuperVersion<E>>, SeqNum)> {
+    fn current(&self) -> Result<(Arc<SuperVersion>, SeqNum)> {
         let current = match self.snapshot {
             Some(snapshot) => (snapshot.current(self.tree), snapshot.at().seq),
             None => self.load_latest(|| self.tree.current()),
@@ -226,15 +226,14 @@ impl<'a, E: Env> TreeReader<'a, E> {
     /// ingested tables, so the load is retried.
     #[inline(always)]
     fn load_latest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
-        let TreeReader { core, tree, .. } = *self;
         loop {
-            let ingests = tree.ingests();
+            let ingests = self.tree.ingests();
             let current = load();
-            core.env.race_point();
+            hooks::race_point();
             let seq = self.latest_seq();
 
-            planted!(core.env, "ingest_between_reads" => return (current, seq));
-            if tree.ingests() == ingests {
+            planted!("ingest_between_reads" => return (current, seq));
+            if self.tree.ingests() == ingests {
                 return (current, seq);
             }
         }

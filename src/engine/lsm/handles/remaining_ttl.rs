@@ -1,16 +1,15 @@
 //! Looking up the remaining time to live (TTL) of a key.
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::snapshot::Snapshot;
 use crate::base::Result;
-use crate::env::Env;
 use std::time::Duration;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Returns the remaining time before the value of `key` expires, or `None` if it does not expire or does not exist.
     ///
-    /// See [`put_with_ttl`](Engine::put_with_ttl). Use [`contains_key`](Engine::contains_key) to distinguish the two
+    /// See [`put_with_ttl`](DB::put_with_ttl). Use [`contains_key`](DB::contains_key) to distinguish the two
     /// cases of `None`.
     ///
     /// If an expired value reappears after a crash, below an operand that was merged after its expiry, the result is
@@ -29,14 +28,14 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.reader().ttl(key.as_ref())
     }
 }
 
-impl<E: Env> Keyspace<E> {
-    /// Returns the remaining time before the value of `key` expires; see [`Engine::ttl`].
+impl Keyspace {
+    /// Returns the remaining time before the value of `key` expires; see [`DB::ttl`].
     ///
     /// # Errors
     /// Same as [`Keyspace::get`].
@@ -45,8 +44,8 @@ impl<E: Env> Keyspace<E> {
     }
 }
 
-impl<E: Env> Snapshot<E> {
-    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+impl Snapshot {
+    /// Returns the time from now until the value of `key` expires; see [`DB::ttl`].
     ///
     /// A value that has expired but is still visible here has zero time left.
     ///

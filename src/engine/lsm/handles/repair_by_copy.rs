@@ -1,17 +1,16 @@
 //! APIs for detecting corruption and repairing it from a replica.
 //!
-//! A [replicated](Engine::set_has_copies) engine does not compact around a corrupt block. It stops compacting and lifts
+//! A [replicated](DB::set_has_copies) engine does not compact around a corrupt block. It stops compacting and lifts
 //! the L0 limit, because it must keep accepting writes in order to store a healthy copy. The caller writes the copy
-//! under different keys, then [drops](Engine::drop_damaged) the corrupt tables without reading them.
+//! under different keys, then [drops](DB::drop_damaged) the corrupt tables without reading them.
 //!
 //! **Invariant:** reading corrupt data returns an error, never a stale or missing value. A table is therefore not
 //! dropped while an older snapshot exists. **Tripped by** `repair_drops_table_early`. **Checked by**
 //! `a_view_keeps_its_errors_through_a_repair`.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::scrub::{DataFile, ScrubStatus};
 use crate::lsm::core::state::Change;
@@ -43,7 +42,7 @@ impl DamagedTable {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Lists the corruption found so far by reads, compactions and the [scrub](crate::Options::scrub_every), as one
     /// error per live file. Does no I/O.
     pub fn corruption_errors(&self) -> Vec<Error> {
@@ -72,7 +71,7 @@ impl<E: Env> Engine<E> {
 
     /// Includes `log` in every scrub pass.
     #[doc(hidden)]
-    pub fn scrub_log(&self, log: crate::log::Log<E>) {
+    pub fn scrub_log(&self, log: crate::log::Log) {
         self.core().scrub.add_log(log);
     }
 
@@ -86,9 +85,9 @@ impl<E: Env> Engine<E> {
     /// overdrawn](Self::is_overdrawn) or requests a delay.
     #[doc(hidden)]
     pub fn allow_overdraft(&self) {
-        use crate::planted;
+        use aidb_env::planted;
 
-        planted!(self.core().env, "cluster_stall_in_round" => return);
+        planted!("cluster_stall_in_round" => return);
         self.core().overdraft.allow();
     }
 
@@ -123,7 +122,6 @@ impl<E: Env> Engine<E> {
 
     /// Rereads the corrupt files from disk and clears the flag on those that now verify. Blocks until done.
     #[doc(hidden)]
-    #[inline(never)]
     pub fn check_damage_again(&self) {
         let core = self.core();
         core.scrub.check_again(core, DataFile::damaged(core));
@@ -211,7 +209,6 @@ impl<E: Env> Engine<E> {
     /// Drops tables from the default keyspace without reading them. Their keys must be unused as of commit `replaced`,
     /// which must be [flushed](Self::flush_copy). Returns false while an older snapshot exists.
     #[doc(hidden)]
-    #[inline(never)]
     pub fn drop_damaged(&self, numbers: &[u64], replaced: SeqNum) -> Result<bool> {
         let core = self.core();
         if core.oldest_reader().seq < replaced {

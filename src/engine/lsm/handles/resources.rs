@@ -1,14 +1,13 @@
 //! APIs for managing an engine's memory and disk space. See `core::memory` and `core::disk_space`.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::config::options::{KeyspaceOptions, Options};
 use crate::lsm::core::compaction::ManualCompaction;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Resizes the default keyspace's memtable and the block cache. A [memory budget](Options::memory_bytes) may impose
     /// lower limits.
     ///
@@ -141,7 +140,6 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
-    #[inline(never)]
     pub fn compact_in_steps(&self, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<()> {
         ManualCompaction::in_steps(self.core(), keep_going)
     }

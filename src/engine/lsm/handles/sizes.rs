@@ -1,18 +1,17 @@
 //! The size of a keyspace: its estimated key count, the bytes in a key range, and [`KeyspaceStatistics`].
 
 use super::byte_range::ByteRange;
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::Env;
 use crate::lsm::core::compaction::{garbage, picker};
 use crate::lsm::metrics::counters::LevelStatistics;
 use crate::lsm::versions::db_iter::Bounds;
 
 /// The memory and disk usage of one keyspace, returned by [`Keyspace::statistics`].
 ///
-/// Operation counters, the block cache and the WAL are shared by all keyspaces; see [`Engine::statistics`].
+/// Operation counters, the block cache and the WAL are shared by all keyspaces; see [`DB::statistics`].
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct KeyspaceStatistics {
@@ -32,7 +31,7 @@ pub struct KeyspaceStatistics {
     pub pending_compaction_bytes: u64,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Estimates the number of keys in the default keyspace.
     ///
     /// The call walks the memtables and looks up a sample of 256 table entries, so it takes milliseconds however large
@@ -69,8 +68,8 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Keyspace<E> {
-    /// Estimates the number of keys; see [`Engine::approximate_len`].
+impl Keyspace {
+    /// Estimates the number of keys; see [`DB::approximate_len`].
     ///
     /// # Errors
     /// The database is closed, the keyspace was dropped, or a table cannot be read.
@@ -78,7 +77,7 @@ impl<E: Env> Keyspace<E> {
         self.reader().approximate_len()
     }
 
-    /// Estimates how much space `range` takes; see [`Engine::approximate_bytes`].
+    /// Estimates how much space `range` takes; see [`DB::approximate_bytes`].
     ///
     /// # Errors
     /// The database is closed, or the keyspace was dropped.

@@ -1,11 +1,10 @@
 //! [`Snapshot`]: a view of the engine at one sequence number. Taken and read on any thread.
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::reader::TreeReader;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
 use crate::lsm::core::snapshots::Held;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::ttl::ReadPoint;
@@ -14,7 +13,8 @@ use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::SuperVersion;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
@@ -31,34 +31,34 @@ use std::sync::Arc;
 /// assert_eq!(snapshot.get("key")?.unwrap(), b"old");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Snapshot<E: Env = StdEnv> {
-    engine: Engine<E>,
+pub struct Snapshot {
+    engine: DB,
     /// The keyspace that this snapshot reads.
-    tree: Arc<Tree<E>>,
+    tree: Arc<Tree>,
     at: ReadPoint,
-    held: Arc<Held<E>>,
+    held: Arc<Held>,
 }
 
-impl<E: Env> Snapshot<E> {
+impl Snapshot {
     /// Takes a snapshot at the sequence number that `seq` returns: [`Core::readable`], or [`Core::visible`] if the
     /// caller waits for it to become readable.
     #[inline(never)]
-    pub(in crate::lsm) fn new(engine: Engine<E>, seq: fn(&Core<E>) -> SeqNum) -> Snapshot<E> {
+    pub(in crate::lsm) fn new(engine: DB, seq: fn(&Core) -> SeqNum) -> Snapshot {
         let core = engine.own();
-        planted!(core.env, "snapshot_moment_first" => {
+        planted!("snapshot_moment_first" => {
             let early = core.at(seq(core));
-            core.env.race_point();
+            hooks::race_point();
             let (at, held) = core.snapshots.register(|| early);
             return Snapshot { tree: Arc::clone(&core.tree), engine, at, held };
         });
-        core.env.race_point();
+        hooks::race_point();
         let (at, held) = core.snapshots.register(|| core.at(seq(core)));
         let tree = Arc::clone(&core.tree);
         Snapshot { engine, tree, at, held }
     }
 
     /// Returns the memtables and tables that the snapshot reads for `tree`.
-    pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
+    pub(in crate::lsm) fn current(&self, tree: &Tree) -> Arc<SuperVersion> {
         self.held.current(tree)
     }
 
@@ -67,16 +67,12 @@ impl<E: Env> Snapshot<E> {
     }
 
     /// Decides expiry as the `earlier` snapshot does. The caller has to keep compactions from dropping such values.
-    pub(super) fn at_time_of(mut self, earlier: &Snapshot<E>) -> Snapshot<E> {
+    pub(super) fn at_time_of(mut self, earlier: &Snapshot) -> Snapshot {
         self.at.time = earlier.at.time;
         self
     }
 
-    pub(super) fn env(&self) -> &E {
-        self.engine.env()
-    }
-
-    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+    pub(super) fn reader(&self) -> TreeReader<'_> {
         TreeReader::new(self.engine.own(), &self.tree, Some(self))
     }
 
@@ -85,7 +81,7 @@ impl<E: Env> Snapshot<E> {
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace belongs to another engine, or its map has
     /// been migrated or copied since the snapshot was taken.
-    pub fn of(&self, keyspace: &Keyspace<E>) -> Result<Snapshot<E>> {
+    pub fn of(&self, keyspace: &Keyspace) -> Result<Snapshot> {
         self.check_engine(keyspace)?;
         let mut snapshot = self.clone();
         snapshot.tree = Arc::clone(keyspace.tree());
@@ -93,7 +89,7 @@ impl<E: Env> Snapshot<E> {
         Ok(snapshot)
     }
 
-    pub(super) fn check_engine(&self, keyspace: &Keyspace<E>) -> Result<()> {
+    pub(super) fn check_engine(&self, keyspace: &Keyspace) -> Result<()> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
             return Err(Error::invalid_argument("the keyspace and the snapshot belong to different engines"));
         }
@@ -108,15 +104,15 @@ impl<E: Env> Snapshot<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.reader().get(key.as_ref())
     }
 
-    /// Looks up all `keys`, and returns their values in the same order; see [`Engine::multi_get`].
+    /// Looks up all `keys`, and returns their values in the same order; see [`DB::multi_get`].
     ///
     /// # Errors
-    /// Fails if [`Engine::get`] would fail for any of the keys.
+    /// Fails if [`DB::get`] would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.reader().get_many(&Vec::from_iter(keys))
     }
@@ -124,7 +120,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns true if `key` has a value.
     ///
     /// # Errors
-    /// Same as [`Engine::get`].
+    /// Same as [`DB::get`].
     pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.reader().contains(key.as_ref())
     }
@@ -150,7 +146,7 @@ impl<E: Env> Snapshot<E> {
     }
 }
 
-impl<E: Env> Snapshot<E> {
+impl Snapshot {
     pub(crate) fn block_cache(&self) -> &BlockCache {
         self.engine.block_cache()
     }
@@ -161,8 +157,8 @@ impl<E: Env> Snapshot<E> {
     }
 }
 
-impl<E: Env> Clone for Snapshot<E> {
-    fn clone(&self) -> Snapshot<E> {
+impl Clone for Snapshot {
+    fn clone(&self) -> Snapshot {
         self.held.hold();
         let tree = Arc::clone(&self.tree);
         let held = Arc::clone(&self.held);
@@ -170,13 +166,13 @@ impl<E: Env> Clone for Snapshot<E> {
     }
 }
 
-impl<E: Env> Drop for Snapshot<E> {
+impl Drop for Snapshot {
     fn drop(&mut self) {
         self.held.release();
     }
 }
 
-impl<E: Env> std::fmt::Debug for Snapshot<E> {
+impl std::fmt::Debug for Snapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Snapshot").field("seq", &self.at.seq).finish()
     }

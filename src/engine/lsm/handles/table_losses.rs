@@ -4,11 +4,10 @@
 //! learn what survives, a caller therefore lists the [keys](TableLosses::keys) that still have any entry, and looks up
 //! each of them.
 
-use super::db::Engine;
+use super::db::DB;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::core::compaction::Surveys;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, ends_after};
@@ -35,21 +34,20 @@ impl CorruptRange {
 }
 
 /// The result of reading all tables of a keyspace.
-pub struct TableLosses<E: Env> {
-    pub(super) tree: Arc<Tree<E>>,
-    pub(super) surveys: Surveys<E>,
+pub struct TableLosses {
+    pub(super) tree: Arc<Tree>,
+    pub(super) surveys: Surveys,
     ranges: Vec<CorruptRange>,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Reads all tables of the default keyspace, and flags the corrupt ones.
     #[doc(hidden)]
-    pub fn table_losses(&self) -> Result<TableLosses<E>> {
+    pub fn table_losses(&self) -> Result<TableLosses> {
         self.table_losses_in(&self.core().tree)
     }
 
-    #[inline(never)]
-    pub(super) fn table_losses_in(&self, tree: &Arc<Tree<E>>) -> Result<TableLosses<E>> {
+    pub(super) fn table_losses_in(&self, tree: &Arc<Tree>) -> Result<TableLosses> {
         let core = self.core();
         let seq = core.visible();
         let current = tree.current();
@@ -76,7 +74,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> TableLosses<E> {
+impl TableLosses {
     /// Returns the ranges in order. They do not overlap, and scans succeed outside of them.
     pub fn ranges(&self) -> &[CorruptRange] {
         &self.ranges

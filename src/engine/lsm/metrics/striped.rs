@@ -8,7 +8,7 @@ const STRIPES: usize = 16;
 #[repr(align(64))]
 struct Stripe(AtomicU64);
 
-/// A counter with one stripe per [shard hint](crate::env::Env::lane).
+/// A counter with one stripe per [shard hint](aidb_env::threads::lane).
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct StripedCounter([Stripe; STRIPES]);
 

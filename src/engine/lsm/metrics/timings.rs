@@ -5,8 +5,8 @@
 //! and never read the clock. The WAL times its own syncs.
 
 use crate::base::exposition::Exposition;
-use crate::env::{Env, Mono, Mutex};
 use crate::log::Distribution;
+use aidb_env::{Env, Mono, Mutex, threads};
 use hdrhistogram::Histogram;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,15 +24,15 @@ const SHARDS: usize = 16;
 #[repr(align(64))]
 struct Shard(AtomicU64);
 
-/// A counter that is sharded by [shard hint](Env::lane) to avoid contention.
+/// A counter that is sharded by [shard hint](aidb_env::threads::lane) to avoid contention.
 #[derive(Debug, Default)]
 pub(super) struct ShardedCounter([Shard; SHARDS]);
 
 impl ShardedCounter {
     /// Increments the calling thread's shard and returns its previous value.
     #[inline]
-    fn count<E: Env>(&self, env: &E) -> u64 {
-        self.0[env.lane() % SHARDS].0.fetch_add(1, Ordering::Relaxed)
+    fn count(&self) -> u64 {
+        self.0[threads::lane() % SHARDS].0.fetch_add(1, Ordering::Relaxed)
     }
 
     fn sum(&self) -> u64 {
@@ -62,48 +62,48 @@ struct Durations {
 }
 
 /// An engine's latency histograms.
-pub(in crate::lsm) struct Timings<E: Env> {
+pub(in crate::lsm) struct Timings {
     gets: ShardedCounter,
     commits: ShardedCounter,
-    kinds: [Mutex<E, Durations>; KINDS],
+    kinds: [Mutex<Durations>; KINDS],
 }
 
-impl<E: Env> Timings<E> {
-    pub(in crate::lsm) fn new() -> Timings<E> {
+impl Timings {
+    pub(in crate::lsm) fn new() -> Timings {
         let nanos = || Histogram::new_with_max(NANOS_MAX, 2).unwrap_or_else(|_| unreachable!("two digits are allowed"));
-        let kinds = std::array::from_fn(|_| Mutex::<E, _>::new(Durations { nanos: nanos(), sum: 0 }));
+        let kinds = std::array::from_fn(|_| Mutex::new(Durations { nanos: nanos(), sum: 0 }));
         Timings { gets: ShardedCounter::default(), commits: ShardedCounter::default(), kinds }
     }
 
     /// Counts a get; returns its start time if it should be timed.
     #[inline]
-    pub(in crate::lsm) fn begin_get(&self, env: &E) -> Option<Mono> {
-        let count = self.gets.count(env);
+    pub(in crate::lsm) fn begin_get(&self, env: &Env) -> Option<Mono> {
+        let count = self.gets.count();
         if count.is_multiple_of(GETS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Like [`begin_get`](Self::begin_get) for a get that may be abandoned, and so is [counted](Self::count_get) later.
     #[inline]
-    pub(in crate::lsm) fn begin_uncounted_get(&self, env: &E) -> Option<Mono> {
-        let count = self.gets.0[env.lane() % SHARDS].0.load(Ordering::Relaxed);
+    pub(in crate::lsm) fn begin_uncounted_get(&self, env: &Env) -> Option<Mono> {
+        let count = self.gets.0[threads::lane() % SHARDS].0.load(Ordering::Relaxed);
         if count.is_multiple_of(GETS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     #[inline]
-    pub(in crate::lsm) fn count_get(&self, env: &E) {
-        self.gets.count(env);
+    pub(in crate::lsm) fn count_get(&self) {
+        self.gets.count();
     }
 
     /// Counts a commit; returns its start time if it should be timed.
     #[inline]
-    pub(in crate::lsm) fn begin_commit(&self, env: &E) -> Option<Mono> {
-        let count = self.commits.count(env);
+    pub(in crate::lsm) fn begin_commit(&self, env: &Env) -> Option<Mono> {
+        let count = self.commits.count();
         if count.is_multiple_of(COMMITS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Records the time elapsed since `started`. Does nothing if the operation was not sampled.
     #[inline]
-    pub(in crate::lsm) fn end(&self, env: &E, kind: Timed, started: Option<Mono>) {
+    pub(in crate::lsm) fn end(&self, env: &Env, kind: Timed, started: Option<Mono>) {
         if let Some(started) = started {
             self.note(kind, env.now().since(started));
         }
@@ -213,14 +213,13 @@ impl fmt::Display for Latencies {
 mod tests {
     use super::*;
     use crate::base::exposition::parsed;
-    use crate::env::StdEnv;
 
     #[test]
     fn gets_are_sampled_for_timing_and_all_counted() {
-        let timings = Timings::<StdEnv>::new();
+        let timings = Timings::new();
         let mut timed = 0;
         for _ in 0..3 * GETS_PER_SAMPLE {
-            if timings.begin_get(&StdEnv).is_some() {
+            if timings.begin_get(&Env::current()).is_some() {
                 timed += 1;
             }
         }
@@ -229,7 +228,7 @@ mod tests {
 
     #[test]
     fn latencies_are_shown_as_a_table_and_as_summaries() {
-        let timings = Timings::<StdEnv>::new();
+        let timings = Timings::new();
         for millis in 1..=100 {
             timings.note(Timed::Flush, Duration::from_millis(millis));
         }

@@ -8,12 +8,12 @@
 //! [`ColdGauge`] therefore allows it only while reads have recently had to wait for the device.
 //!
 //! **Limits:** nothing is read early unless `prefetch` can tell that a range is not in the page cache, which
-//! [`StdEnv`](crate::env::StdEnv) can only on Linux.
+//! the real disk can only on Linux.
 
 use super::cache::BlockCache;
 use crate::base::sort::SharedSort;
-use crate::env::{CurrentEnv, DiskFile};
 use crate::lsm::config::knobs;
+use aidb_env::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -77,7 +77,7 @@ impl ColdGauge {
 /// A range of a table or blob file, and the cache of its database.
 pub(in crate::lsm) struct Extent<'a> {
     pub(in crate::lsm) cache: &'a BlockCache,
-    pub(in crate::lsm) file: &'a dyn DiskFile,
+    pub(in crate::lsm) file: &'a File,
     pub(in crate::lsm) file_no: u64,
     pub(in crate::lsm) range: Range<u64>,
 }
@@ -133,7 +133,7 @@ impl<'a> ReadPlan<'a> {
 
 fn start_all(mut extents: Vec<Extent<'_>>) {
     // Cover the same gaps as a coalesced read, which would otherwise have to wait for them.
-    let gap_bytes_max = knobs::COALESCED_GAP_BYTES_MAX.get(&CurrentEnv);
+    let gap_bytes_max = knobs::COALESCED_GAP_BYTES_MAX.get();
     extents.order_by_key(|extent| (extent.file_no, extent.range.start));
     extents.dedup_by(|next, joined| {
         let is_adjacent = next.file_no == joined.file_no && next.range.start <= joined.range.end + gap_bytes_max;

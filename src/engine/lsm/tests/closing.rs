@@ -2,18 +2,18 @@
 
 use super::{key, value};
 use crate::log::test_env::TestEnv;
-use crate::lsm::{Durability, Engine, KeyspaceOptions, Options, RecoveryReport, RepairOptions, repair_in};
+use crate::lsm::{DB, Durability, KeyspaceOptions, Options, RecoveryReport, RepairOptions, repair_in};
 use std::path::PathBuf;
 
 fn options() -> Options {
     Options { durability: Durability::Os, ..Options::default() }
 }
 
-fn open(env: &TestEnv) -> Engine<TestEnv> {
-    Engine::open_in(env.clone(), "/db", options()).unwrap()
+fn open(env: &TestEnv) -> DB {
+    DB::open_in(env.env(), "/db", options()).unwrap()
 }
 
-fn fill(db: &Engine<TestEnv>, numbers: std::ops::Range<u64>) {
+fn fill(db: &DB, numbers: std::ops::Range<u64>) {
     for number in numbers {
         db.put(key(number), value(number)).unwrap();
     }
@@ -31,7 +31,7 @@ fn remove(env: &TestEnv, part: &str) {
 
 #[test]
 fn a_close_leaves_little_to_replay() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env);
     fill(&db, 0..20_000);
     db.close().unwrap();
@@ -45,7 +45,7 @@ fn a_close_leaves_little_to_replay() {
 
 #[test]
 fn short_runs_leave_no_tiny_tables() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     for run in 0..20 {
         let db = open(&env);
         assert_eq!(db.recovery_report().replayed_operations, 3 * run);
@@ -65,16 +65,16 @@ fn a_missing_or_shortened_wal_is_an_error_until_it_is_repaired() {
     }];
 
     for (number, mistake) in mistakes.into_iter().enumerate() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let db = open(&env);
         fill(&db, 0..100);
         db.close().unwrap();
         mistake(&env);
 
         for _ in 0..2 {
-            let error = Engine::open_in(env.clone(), "/db", options()).unwrap_err();
+            let error = DB::open_in(env.env(), "/db", options()).unwrap_err();
             assert!(error.is_corruption() && error.to_string().contains("aidb repair"), "{number}: {error}");
-            assert!(Engine::open_read_only_in(env.clone(), "/db", options()).unwrap_err().is_corruption(), "{number}");
+            assert!(DB::open_read_only_in(env.env(), "/db", options()).unwrap_err().is_corruption(), "{number}");
         }
         assert!(repair_in(&env, "/db", RepairOptions::default()).unwrap().loses_entries(), "{number}");
         assert!(open(&env).iter().count() < 100);
@@ -83,10 +83,10 @@ fn a_missing_or_shortened_wal_is_an_error_until_it_is_repaired() {
 
 #[test]
 fn a_checkpoint_knows_that_it_has_a_wal() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env);
     fill(&db, 0..10);
     db.checkpoint("/copy").unwrap();
     remove(&env, "/copy/wal/");
-    assert!(Engine::open_in(env.clone(), "/copy", options()).unwrap_err().is_corruption());
+    assert!(DB::open_in(env.env(), "/copy", options()).unwrap_err().is_corruption());
 }

@@ -7,7 +7,7 @@ use crate::lsm::data::manifest::format::decode_file;
 use crate::lsm::data::manifest::read_current;
 use crate::lsm::files::file_names::manifest_name;
 use crate::lsm::handles::ops::backup::restore_in;
-use crate::lsm::{Durability, Engine, Options, RepairOptions, repair_in};
+use crate::lsm::{DB, Durability, Options, RepairOptions, repair_in};
 use crate::{KeyRing, Result};
 use std::path::Path;
 
@@ -18,12 +18,12 @@ fn options() -> Options {
     Options { durability, memtable_bytes: 4 << 20, wal_segment_bytes: 256 << 10, ..tiny() }
 }
 
-fn open(env: &TestEnv, dir: &str) -> Result<Engine<TestEnv>> {
-    Engine::open_in(env.clone(), Path::new(dir), options())
+fn open(env: &TestEnv, dir: &str) -> Result<DB> {
+    DB::open_in(env.env(), Path::new(dir), options())
 }
 
 /// Writes until the WAL thread has switched to compact frames, and then the keys that [`assert_has_keys`] expects.
-fn compact_engine(env: &TestEnv) -> Engine<TestEnv> {
+fn compact_engine(env: &TestEnv) -> DB {
     let engine = open(env, "db").unwrap();
     while !engine.core().log.has_compact_segments() {
         engine.put("filler", VALUE).unwrap();
@@ -37,7 +37,7 @@ fn compact_engine(env: &TestEnv) -> Engine<TestEnv> {
     engine
 }
 
-fn assert_has_keys(engine: &Engine<TestEnv>) {
+fn assert_has_keys(engine: &DB) {
     for number in 0..20 {
         assert_eq!(engine.get(key(number)).unwrap().as_deref(), Some(&VALUE[..]));
     }
@@ -56,7 +56,7 @@ fn has_version_three(env: &TestEnv, dir: &str) -> bool {
 
 /// Returns the WAL bytes that a put adds to a 16-byte key and a value of `value_bytes`. It takes the least of a few
 /// puts, because one frame each second has a full header.
-fn overhead_bytes(engine: &Engine<TestEnv>, value_bytes: usize) -> u64 {
+fn overhead_bytes(engine: &DB, value_bytes: usize) -> u64 {
     let put = |_| {
         let before = engine.core().log.stats().bytes;
         engine.put([1; 16], vec![2; value_bytes]).unwrap();
@@ -67,7 +67,7 @@ fn overhead_bytes(engine: &Engine<TestEnv>, value_bytes: usize) -> u64 {
 
 #[test]
 fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = compact_engine(&env);
     assert_eq!(overhead_bytes(&engine, 100), 20);
     let with_each_padding: Vec<_> = (101..109).map(|value_bytes| overhead_bytes(&engine, value_bytes)).collect();
@@ -75,7 +75,7 @@ fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
     engine.close().unwrap();
 
     let synced = Options { durability: Durability::Sync, ..options() };
-    let engine = Engine::open_in(env.clone(), Path::new("db"), synced).unwrap();
+    let engine = DB::open_in(env.env(), Path::new("db"), synced).unwrap();
     assert_eq!(overhead_bytes(&engine, 100), 20);
     engine.close().unwrap();
 
@@ -84,9 +84,9 @@ fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
 
 #[test]
 fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let options = Options { wal_segment_bytes: 4 << 20, ..options() };
-    let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
+    let engine = DB::open_in(env.env(), Path::new("db"), options).unwrap();
     // Once this much is unsynced, the next write preallocates the whole segment.
     for key in ["first", "second"] {
         engine.put(key, vec![7; 200 << 10]).unwrap();
@@ -109,8 +109,8 @@ fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
 fn encrypted_databases_keep_full_frames() {
     let encryption = Some(KeyRing::new(1, [(1, [7; 32])]).unwrap());
     for options in [Options { keeps_wal_layout: true, ..options() }, Options { encryption, ..options() }] {
-        let env = TestEnv::below();
-        let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
+        let env = TestEnv::default();
+        let engine = DB::open_in(env.env(), Path::new("db"), options).unwrap();
         for number in 0..4000 {
             engine.put(key(number), VALUE).unwrap();
         }
@@ -120,7 +120,7 @@ fn encrypted_databases_keep_full_frames() {
 
 #[test]
 fn the_marker_wraps_that_of_the_data() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = compact_engine(&env);
     assert_eq!((marked_feature(&env, "db").unwrap(), engine.needed_release()), ("compact-wal".to_owned(), None));
     engine.require(Need { release: Release::V0_3_0, feature: "json" }).unwrap();
@@ -135,7 +135,7 @@ fn marker_covers_compact_segments_after_any_crash() {
         assert!(!has_version_three(env, "db") || marked_feature(env, "db").is_some());
     };
 
-    let source = TestEnv::below();
+    let source = TestEnv::default();
     let _running = compact_engine(&source);
     assert_is_covered(&source.fork_durable());
     for operations in 0.. {
@@ -152,7 +152,7 @@ fn marker_covers_compact_segments_after_any_crash() {
 
 #[test]
 fn copies_have_full_frames_and_no_marker() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = compact_engine(&env);
     engine.checkpoint("copy").unwrap();
     engine.backup("backups").unwrap();
@@ -162,13 +162,13 @@ fn copies_have_full_frames_and_no_marker() {
         assert_has_keys(&open(&env, dir).unwrap());
     }
 
-    let view = Engine::open_read_only_in(env.clone(), "db", options()).unwrap();
+    let view = DB::open_read_only_in(env.env(), "db", options()).unwrap();
     assert_eq!(view.get(key(19)).unwrap().as_deref(), Some(&VALUE[..]));
 }
 
 #[test]
 fn repair_reads_compact_frames_and_keeps_them_covered() {
-    let source = TestEnv::below();
+    let source = TestEnv::default();
     let engine = compact_engine(&source);
     engine.flush().unwrap();
     for number in 0..20 {

@@ -1,7 +1,6 @@
 //! Tests that compaction preserves snapshots and handles disjoint L0 tables independently.
 
 use super::{key, tiny, value};
-use crate::env::StdEnv;
 use crate::lsm::{CompactionFilter, Compression, DB, Options, Snapshot, Verdict};
 use std::sync::{Arc, OnceLock};
 use tempfile::TempDir;
@@ -10,7 +9,7 @@ use tempfile::TempDir;
 #[derive(Default)]
 struct SnapshottingFilter {
     db: OnceLock<DB>,
-    early_snapshot: OnceLock<Snapshot<StdEnv>>,
+    early_snapshot: OnceLock<Snapshot>,
 }
 
 impl CompactionFilter for SnapshottingFilter {

@@ -3,13 +3,14 @@
 use super::{key, tiny};
 use crate::base::hash::scatter;
 use crate::base::release::Release;
-use crate::env::StdEnv;
 use crate::log::test_env::TestEnv;
 use crate::lsm::config::merge::Append;
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::handles::ops::repair::{RepairOptions, repair};
-use crate::lsm::{ColdStorage, CompactionStyle, Compression, DB, Engine, Options};
+use crate::lsm::{ColdStorage, CompactionStyle, Compression, DB, Options};
 use crate::{Index, KeyRing, MapDef, TransactionOptions};
+use aidb_env::Env;
+use aidb_env::testing::set_limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,9 +37,9 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
     tables
 }
 
-fn salvage(path: &Path, options: &Options) -> Salvage<StdEnv> {
+fn salvage(path: &Path, options: &Options) -> Salvage {
     let number = path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
-    Salvage::open(&StdEnv, path, number, options.encryption.as_ref()).unwrap()
+    Salvage::open(&Env::current(), path, number, options.encryption.as_ref()).unwrap()
 }
 
 fn flip(path: &Path, offset: u64) {
@@ -317,15 +318,16 @@ fn corrupt_metadata_and_cached_blocks_cost_no_keys() {
     for (options, is_cached) in [(manual(), false), (partitioned, false), (manual(), true)] {
         let dir = TempDir::new().unwrap();
         let options = Options { block_cache_bytes: usize::from(is_cached) << 20, ..options };
-        let env = TestEnv::system().with_limits(&[("lsm.whole_indexes", 64)]);
-        let db = Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
+        set_limits(&[("lsm.whole_indexes", 64)]);
+        let env = TestEnv::system();
+        let db = DB::open_in(env.env(), dir.path(), options.clone()).unwrap();
         for number in 0..KEYS {
             db.put(key(number), "value").unwrap();
         }
         db.force_compaction().unwrap();
         db.close().unwrap();
 
-        let db = Engine::open_in(env, dir.path(), options.clone()).unwrap();
+        let db = DB::open_in(env.env(), dir.path(), options.clone()).unwrap();
         let table = &tables(dir.path())[0];
         if is_cached {
             assert!((0..KEYS).all(|number| db.get(key(number)).is_ok()));
@@ -347,7 +349,7 @@ fn garbled_reads_condemn_no_block() {
     for garbled in [1, 2, 3, 5, 8, 1000] {
         let dir = TempDir::new().unwrap();
         let env = TestEnv::system();
-        let db = Engine::open_in(env.clone(), dir.path(), manual()).unwrap();
+        let db = DB::open_in(env.env(), dir.path(), manual()).unwrap();
         db.put("key", "value").unwrap();
         db.flush().unwrap();
 

@@ -1,8 +1,8 @@
 //! Tests the accounting behind a [`DiskLimit`].
 
 use super::key;
-use crate::env::{Disk, StdDisk};
 use crate::lsm::{Compression, DB, DiskLimit, Durability, Options};
+use aidb_env::Env;
 use std::path::Path;
 
 fn open(limit: DiskLimit) -> DB {
@@ -18,7 +18,7 @@ fn open(limit: DiskLimit) -> DB {
 }
 
 fn file_bytes(dir: &Path) -> u64 {
-    let entries = StdDisk.list(dir).unwrap();
+    let entries = Env::os().disk().list(dir).unwrap();
     entries.iter().map(|entry| if entry.is_dir { file_bytes(&dir.join(&entry.name)) } else { entry.bytes }).sum()
 }
 
@@ -74,7 +74,7 @@ fn a_compaction_that_is_due_at_open_respects_the_limit() {
     assert!(has_compacted);
     db.close().unwrap();
 
-    let files = StdDisk.list(dir.path()).unwrap();
+    let files = Env::os().disk().list(dir.path()).unwrap();
     let tables = files.iter().filter(|file| Path::new(&file.name).extension().is_some_and(|suffix| suffix == "sst"));
     let largest_bytes = tables.map(|table| table.bytes).max().unwrap();
     assert!(largest_bytes <= limit.file_bytes(), "a table has {largest_bytes} bytes");

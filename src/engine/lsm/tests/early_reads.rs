@@ -3,7 +3,8 @@
 use super::key;
 use crate::base::hash::hash64;
 use crate::log::test_env::{ReadCosts, TestEnv};
-use crate::lsm::{Compression, Durability, Engine, Options, WriteBatch};
+use crate::lsm::{Compression, DB, Durability, Options, WriteBatch};
+use aidb_env::testing::set_limits;
 use std::path::Path;
 
 const KEYS: u64 = 2000;
@@ -34,12 +35,12 @@ fn with_blobs() -> Options {
     Options { separated_value_bytes_min: Some(100), ..options() }
 }
 
-fn open(env: &TestEnv, options: Options) -> Engine<TestEnv> {
-    Engine::open_in(env.clone(), Path::new("/db"), options).unwrap()
+fn open(env: &TestEnv, options: Options) -> DB {
+    DB::open_in(env.env(), Path::new("/db"), options).unwrap()
 }
 
 /// Writes all keys to `runs` overlapping tables.
-fn load(db: &Engine<TestEnv>, runs: u64) {
+fn load(db: &DB, runs: u64) {
     for run in 0..runs {
         let mut batch = WriteBatch::new();
         for number in (0..KEYS).filter(|number| hash64(&key(*number), 1) % runs == run) {
@@ -50,7 +51,7 @@ fn load(db: &Engine<TestEnv>, runs: u64) {
     }
 }
 
-fn get_64(db: &Engine<TestEnv>) {
+fn get_64(db: &DB) {
     let found = db.multi_get((0..64).map(|number| key(scatter(number)))).unwrap();
     assert!((0..64).all(|number| found[number as usize].as_deref() == Some(&value(scatter(number))[..])));
 }
@@ -91,7 +92,8 @@ fn multi_get_waits_once_more_for_blobs() {
 
 #[test]
 fn multi_get_waits_once_more_for_partitions() {
-    let env = TestEnv::in_memory().with_limits(&[("lsm.whole_indexes", 1), ("lsm.partition", 256)]);
+    set_limits(&[("lsm.whole_indexes", 1), ("lsm.partition", 256)]);
+    let env = TestEnv::in_memory();
     let options = Options { memory_bytes: Some(256 << 20), ..options() };
     let db = open(&env, options.clone());
     load(&db, 1);

@@ -3,12 +3,12 @@
 
 use super::ops::content;
 use super::tiny;
-use crate::env::StdEnv;
 use crate::lsm::config::merge::Append;
 use crate::lsm::handles::ops::backup::{list_in, purge, restore_in, verify_in};
 use crate::lsm::handles::ops::repair::{RepairOptions, repair};
 use crate::lsm::{DB, KeyStatistics, KeyspaceOptions, Options, WriteBatch};
 use crate::{ErrorKind, KeyRing};
+use aidb_env::Env;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -95,8 +95,8 @@ fn no_file_contains_plaintext_and_every_copy_opens() {
     assert!(view.verify().is_sound());
     db.close().unwrap();
     assert_eq!(plaintext_files(scratch.path()), Vec::<PathBuf>::new());
-    restore_in(&StdEnv, &backups, None, &restored, Some(&keys)).unwrap();
-    assert!(verify_in(&StdEnv, &backups, Some(&keys)).unwrap().is_sound());
+    restore_in(&Env::current(), &backups, None, &restored, Some(&keys)).unwrap();
+    assert!(verify_in(&Env::current(), &backups, Some(&keys)).unwrap().is_sound());
     for dir in [&dir, &copy, &restored] {
         let db = DB::open(dir, options_with(keys.clone())).unwrap();
         assert_eq!(content(&db), expected);
@@ -166,8 +166,8 @@ fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
             ("MANIFEST-", DB::open(&dir, options.clone()).map(drop).unwrap_err()),
             ("MANIFEST-", DB::open_read_only(&dir, options).map(drop).unwrap_err()),
             ("MANIFEST-", repair(&dir, fix).map(drop).unwrap_err()),
-            ("BACKUP-", restore_in(&StdEnv, &backups, None, &target, keys.as_ref()).unwrap_err()),
-            ("BACKUP-", verify_in(&StdEnv, &backups, keys.as_ref()).unwrap().problems.remove(0)),
+            ("BACKUP-", restore_in(&Env::current(), &backups, None, &target, keys.as_ref()).unwrap_err()),
+            ("BACKUP-", verify_in(&Env::current(), &backups, keys.as_ref()).unwrap().problems.remove(0)),
         ];
 
         for (file, error) in errors {
@@ -179,9 +179,9 @@ fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
 
     assert_eq!(files(scratch.path()), before);
     // Listing and purging backups needs no keys.
-    assert_eq!(list_in(&StdEnv, &backups).unwrap().backups.len(), 1);
+    assert_eq!(list_in(&Env::current(), &backups).unwrap().backups.len(), 1);
     purge(&backups, 1).unwrap();
-    assert!(verify_in(&StdEnv, &backups, Some(&key_ring(5, &[5]))).unwrap().is_sound());
+    assert!(verify_in(&Env::current(), &backups, Some(&key_ring(5, &[5]))).unwrap().is_sound());
 }
 
 #[test]

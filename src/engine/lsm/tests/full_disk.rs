@@ -2,15 +2,15 @@
 
 use super::{key, value};
 use crate::ErrorKind;
-use crate::env::{Disk, Env, OpenMode};
 use crate::log::test_env::TestEnv;
-use crate::lsm::{Engine, KeyspaceOptions, Options};
+use crate::lsm::{DB, KeyspaceOptions, Options};
+use aidb_env::OpenMode;
 use std::path::Path;
 
 const KEYSPACES: u64 = 150;
 
-fn open(env: &TestEnv) -> Engine<TestEnv> {
-    Engine::open_in(env.clone(), "/db", Options::default()).unwrap()
+fn open(env: &TestEnv) -> DB {
+    DB::open_in(env.env(), "/db", Options::default()).unwrap()
 }
 
 fn name(number: u64) -> String {
@@ -19,7 +19,7 @@ fn name(number: u64) -> String {
 
 /// Returns a full disk that holds a closed database whose MANIFEST is larger than the default reserve.
 fn full_disk() -> TestEnv {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env);
     for number in 0..KEYSPACES {
         db.keyspace(&name(number), KeyspaceOptions::default()).unwrap().put(key(number), value(number)).unwrap();
@@ -30,7 +30,7 @@ fn full_disk() -> TestEnv {
     env
 }
 
-fn assert_readable(db: &Engine<TestEnv>, number: u64) {
+fn assert_readable(db: &DB, number: u64) {
     let keyspace = db.keyspace(&name(number), KeyspaceOptions::default()).unwrap();
     assert_eq!(keyspace.get(key(number)).unwrap().unwrap(), value(number));
 }

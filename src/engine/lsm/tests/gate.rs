@@ -7,14 +7,14 @@ use crate::lsm::data::manifest::format::{VersionEdit, decode_file, encode_file};
 use crate::lsm::data::manifest::read_current;
 use crate::lsm::files::file_names::manifest_name;
 use crate::lsm::handles::ops::backup::restore_in;
-use crate::lsm::{ColdStorage, Engine, Mark, Options, RepairOptions, repair_in};
+use crate::lsm::{ColdStorage, DB, Mark, Options, RepairOptions, repair_in};
 use std::path::Path;
 
 const OLD_FEATURE: Need<'_> = Need { release: Release::V0_1_1, feature: "former" };
 const NEW_FEATURE: Need<'_> = Need { release: Release::CURRENT, feature: "latest" };
 
-fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> crate::Result<Engine<TestEnv>> {
-    Engine::open_in(env.clone(), Path::new(dir), Options { compatible_with, ..super::tiny() })
+fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> crate::Result<DB> {
+    DB::open_in(env.env(), Path::new(dir), Options { compatible_with, ..super::tiny() })
 }
 
 /// Returns the number of the current MANIFEST, and its first record.
@@ -31,7 +31,7 @@ fn marked_release(env: &TestEnv, dir: &str) -> Option<String> {
 
 #[test]
 fn format_marker_is_durable_and_monotonic() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = open(&env, "db", None).unwrap();
     assert_eq!(marked_release(&env, "db"), None);
 
@@ -47,7 +47,7 @@ fn format_marker_is_durable_and_monotonic() {
 
 #[test]
 fn a_format_marker_outlives_new_manifests_copies_and_repairs() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = open(&env, "db", None).unwrap();
     engine.require(OLD_FEATURE).unwrap();
     let (first, _) = read_manifest(&env, "db");
@@ -76,7 +76,7 @@ fn a_format_marker_outlives_new_manifests_copies_and_repairs() {
 
 #[test]
 fn downgrade_is_possible_until_a_newer_feature_is_used() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     open(&env, "db", None).unwrap().require(OLD_FEATURE).unwrap();
 
     let engine = open(&env, "db", Some(Release::PREVIOUS)).unwrap();
@@ -92,14 +92,14 @@ fn downgrade_is_possible_until_a_newer_feature_is_used() {
 
 #[test]
 fn an_older_release_is_refused_before_anything_is_created() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let error = open(&env, "db", Some(Release::V0_4_0)).map(drop).unwrap_err();
     assert!(error.to_string().contains("remove that setting") && env.files().is_empty(), "{error}");
 }
 
 #[test]
 fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     open(&env, "db", None).unwrap().close().unwrap();
     let (number, mut edit) = read_manifest(&env, "db");
     edit.mark = Some(Mark { release: "9.0.0".to_owned(), feature: "unheard-of".to_owned() });
@@ -107,7 +107,7 @@ fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
 
     let errors = [
         open(&env, "db", None).map(drop),
-        Engine::open_read_only_in(env.clone(), Path::new("db"), Options::default()).map(drop),
+        DB::open_read_only_in(env.env(), Path::new("db"), Options::default()).map(drop),
         repair_in(&env, "db", RepairOptions::default()).map(drop),
     ];
     for error in errors.map(Result::unwrap_err) {
@@ -118,7 +118,7 @@ fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
 
 #[test]
 fn format_marker_write_is_retried_after_full_disk() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = open(&env, "db", None).unwrap();
     env.fill_at(env.writes()..u64::MAX);
     assert_eq!(*engine.require(OLD_FEATURE).unwrap_err().kind(), ErrorKind::NoSpace);
@@ -135,7 +135,7 @@ fn format_marker_write_is_retried_after_full_disk() {
 #[test]
 fn repair_restores_format_marker_without_manifest() {
     for need in [OLD_FEATURE, NEW_FEATURE] {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let engine = open(&env, "db", None).unwrap();
         engine.require(need).unwrap();
         engine.put("key", "value").unwrap();
@@ -149,7 +149,7 @@ fn repair_restores_format_marker_without_manifest() {
 
 #[test]
 fn corrupt_cold_file_does_not_block_tools_or_repair() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let engine = open(&env, "db", None).unwrap();
     engine.require(NEW_FEATURE).unwrap();
     engine.put("key", "value").unwrap();

@@ -2,8 +2,8 @@
 
 use super::{key, tiny, value};
 use crate::ErrorKind;
-use crate::env::{Disk, StdDisk};
 use crate::lsm::{DB, KeyspaceOptions, Options};
+use aidb_env::Env;
 use tempfile::TempDir;
 
 #[test]
@@ -34,7 +34,7 @@ fn behaves_like_an_on_disk_database() {
     let path = db.path().to_path_buf();
     let open_iter = db.iter();
     db.close().unwrap();
-    assert!(StdDisk.list(&path).is_err(), "closing should remove the files");
+    assert!(Env::os().disk().list(&path).is_err(), "closing should remove the files");
     assert_eq!(open_iter.map(Result::unwrap).count(), 600, "an open iterator should stay valid");
 }
 
@@ -44,7 +44,7 @@ fn dropped_data_uses_no_memory() {
     db.put("key", "value").unwrap();
     let path = db.path().to_path_buf();
     drop(db);
-    assert!(StdDisk.list(&path).is_err());
+    assert!(Env::os().disk().list(&path).is_err());
     let result = DB::open_in_memory(Options { levels_max: 0, ..Options::default() });
     assert_eq!(*result.unwrap_err().kind(), ErrorKind::InvalidArgument);
 }

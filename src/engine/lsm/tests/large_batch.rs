@@ -1,8 +1,9 @@
 //! Large batches that serve as memtables or delete runs, mixed with ordinary writes.
 
 use super::{key, open, value};
-use crate::env::{Env, EnvJoin, StdEnv};
 use crate::lsm::{DB, KeyspaceOptions, Options, TransactionOptions, WriteBatch};
+use aidb_env::testing::{record_marks, was_reached};
+use aidb_env::{Env, JoinHandle};
 use std::collections::BTreeSet;
 use tempfile::TempDir;
 
@@ -86,10 +87,10 @@ fn concurrent_large_and_small_batches_are_all_applied() {
                 db.write(batch).unwrap();
             }
         };
-        StdEnv.spawn("writer", work).unwrap()
+        Env::current().spawn("writer", work).unwrap()
     };
     let writers: Vec<_> = (0..6).map(spawn_writer).collect();
-    assert!(writers.into_iter().all(EnvJoin::join), "a writer panicked");
+    assert!(writers.into_iter().all(JoinHandle::join), "a writer panicked");
     assert_eq!((db.iter().count(), other.iter().count()), (2 * 2_000 + 3 * 20, 2_000));
     assert!(db.validate_integrity().unwrap().is_sound());
 }
@@ -147,15 +148,16 @@ fn delete_runs_match_a_map() {
 
 #[test]
 fn a_large_batch_with_many_deletes_and_puts_becomes_a_memtable() {
+    record_marks();
     let dir = TempDir::new().unwrap();
     let env = crate::log::test_env::TestEnv::system();
     let options = Options { memtable_bytes: 64 << 10, ..Options::default() };
-    let db = crate::lsm::Engine::open_in(env.clone(), dir.path(), options).unwrap();
+    let db = crate::lsm::DB::open_in(env.env(), dir.path(), options).unwrap();
     let mut batch = WriteBatch::new();
     for number in 0..4096 {
         batch.delete(key(number));
         batch.put(key(number), "");
     }
     db.write(batch).unwrap();
-    assert!(env.was_reached("lsm.large_batch"));
+    assert!(was_reached("lsm.large_batch"));
 }

@@ -8,7 +8,7 @@ use super::{key, manual_clock_env, tiny, value};
 use crate::base::test_scale::scaled;
 use crate::log::test_env::TestEnv;
 use crate::lsm::config::merge::Append;
-use crate::lsm::{CompactionFilter, DbIterator, Engine, Entry, Options, Snapshot, Verdict, WriteBatch};
+use crate::lsm::{CompactionFilter, DB, DbIterator, Entry, Options, Snapshot, Verdict, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -195,17 +195,17 @@ struct Run {
     dir: tempfile::TempDir,
     env: TestEnv,
     options: Options,
-    db: Engine<TestEnv>,
+    db: DB,
     model: Model,
     /// Each snapshot with the model and the time at its creation.
-    snapshots: Vec<(Snapshot<TestEnv>, Model, u64)>,
+    snapshots: Vec<(Snapshot, Model, u64)>,
 }
 
 impl Run {
     fn new(options: Options) -> Run {
         let dir = tempfile::tempdir().unwrap();
         let env = manual_clock_env();
-        let db = Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
+        let db = DB::open_in(env.env(), dir.path(), options.clone()).unwrap();
         Run { dir, env, options, db, model: Model::new(), snapshots: Vec::new() }
     }
 
@@ -290,7 +290,7 @@ impl Run {
     }
 
     fn now(&self) -> u64 {
-        crate::env::Env::wall(&self.env).0
+        aidb_env::Env::wall(&self.env).0
     }
 
     fn set(&mut self, number: u64, value: Vec<u8>, expires_at: u64) {
@@ -364,7 +364,7 @@ impl Run {
         }
         let seq = self.db.visible_seq();
         self.db.close().unwrap();
-        self.db = Engine::open_in(self.env.clone(), self.dir.path(), self.options.clone()).unwrap();
+        self.db = DB::open_in(self.env.env(), self.dir.path(), self.options.clone()).unwrap();
         assert_eq!(self.db.visible_seq(), seq);
     }
 
@@ -433,7 +433,7 @@ fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, 
     }
 }
 
-fn check_snapshot(snapshot: &Snapshot<TestEnv>, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
+fn check_snapshot(snapshot: &Snapshot, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
     let content = content(model, time, skips);
     let expected: Vec<_> = content.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     walk(snapshot.iter(), &expected, &[true, false, false], skips);

@@ -2,10 +2,10 @@
 
 use super::{key, tiny, value};
 use crate::ErrorKind;
-use crate::env::StdEnv;
 use crate::log::test_env::TestEnv;
 use crate::lsm::handles::ops::backup;
-use crate::lsm::{DB, Durability, Engine, KeyspaceOptions, Options, WriteBatch, WriteOptions};
+use crate::lsm::{DB, Durability, KeyspaceOptions, Options, WriteBatch, WriteOptions};
+use aidb_env::Env;
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -15,12 +15,12 @@ fn without_wal() -> Options {
     Options { wal: false, ..tiny() }
 }
 
-fn open(env: &TestEnv, options: Options) -> Engine<TestEnv> {
-    Engine::open_in(env.clone(), Path::new(DIR), options).unwrap()
+fn open(env: &TestEnv, options: Options) -> DB {
+    DB::open_in(env.env(), Path::new(DIR), options).unwrap()
 }
 
 /// Asserts that the keys are 0, 1, 2 and so on without gaps, and returns how many there are.
-fn assert_contiguous_keys(db: &Engine<TestEnv>) -> u64 {
+fn assert_contiguous_keys(db: &DB) -> u64 {
     let keys: Vec<Vec<u8>> = db.iter().map(|entry| entry.unwrap().key).collect();
     let count = keys.len() as u64;
     assert_eq!(keys, (0..count).map(key).collect::<Vec<_>>());
@@ -29,7 +29,7 @@ fn assert_contiguous_keys(db: &Engine<TestEnv>) -> u64 {
 
 #[test]
 fn a_crash_leaves_a_prefix_of_the_commits() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env, without_wal());
     let mut last_recovered = 0;
     let mut partial_recoveries = 0;
@@ -61,7 +61,7 @@ fn a_crash_leaves_a_prefix_of_the_commits() {
 
 #[test]
 fn flush_and_close_make_writes_durable() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env, without_wal());
     db.put(key(0), "flushed").unwrap();
     assert_eq!(db.flushed_seq().0, 0);
@@ -97,7 +97,7 @@ fn only_buffered_is_accepted() {
 
 #[test]
 fn an_ingest_is_durable_and_its_sequence_numbers_are_not_reused() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env, without_wal());
     db.put("z", "in memory alone").unwrap();
     let ingested = db.ingest((0..50).map(|number| (key(number), value(number)))).unwrap();
@@ -115,7 +115,7 @@ fn an_ingest_is_durable_and_its_sequence_numbers_are_not_reused() {
 
 #[test]
 fn a_large_batch_on_a_full_disk_joins_the_memtable() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env, without_wal());
     env.set_room(Some(0));
     for number in 0..1000 {
@@ -144,13 +144,13 @@ fn checkpoints_and_backups_include_unflushed_writes() {
     db.put("later", "").unwrap();
     db.backup(path("backups")).unwrap();
     backup::restore(path("backups"), None, path("again")).unwrap();
-    let count = |name: &str, options| Engine::open_in(StdEnv, path(name), options).unwrap().iter().count();
+    let count = |name: &str, options| DB::open_in(Env::current(), path(name), options).unwrap().iter().count();
     assert_eq!((count("then", tiny()), count("again", without_wal())), (100, 101));
 }
 
 #[test]
 fn opening_flushes_an_existing_log_to_tables() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env, Options { durability: Durability::Sync, ..tiny() });
     for number in 0..20 {
         db.put(key(number), value(number)).unwrap();
@@ -162,6 +162,6 @@ fn opening_flushes_an_existing_log_to_tables() {
     no_wal_db.put(key(20), "").unwrap();
     assert_eq!(assert_contiguous_keys(&open(&crashed.fork_durable(), tiny())), 20);
     db.keyspace("second", KeyspaceOptions::default()).unwrap();
-    let rejected = Engine::open_in(env.fork_durable(), Path::new(DIR), without_wal()).unwrap_err();
+    let rejected = DB::open_in(env.fork_durable().env(), Path::new(DIR), without_wal()).unwrap_err();
     assert!(rejected.to_string().contains("require the write-ahead log"), "{rejected}");
 }

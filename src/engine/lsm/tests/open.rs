@@ -43,13 +43,14 @@ fn second_open_is_locked_until_the_first_is_dropped() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_forked_child_must_reopen_and_the_parent_keeps_working() {
-    if !crate::env::is_alone("lsm::tests::open::a_forked_child_must_reopen_and_the_parent_keeps_working") {
+    if !aidb_env::testing::forks::is_alone("lsm::tests::open::a_forked_child_must_reopen_and_the_parent_keeps_working")
+    {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     db.put("before", "1").unwrap();
-    let from_child = crate::env::in_child(|| {
+    let from_child = aidb_env::testing::forks::in_child(|| {
         let put = db.put("child", "2");
         let flush = db.flush();
         let is_fork_error =
@@ -71,18 +72,18 @@ fn a_forked_child_must_reopen_and_the_parent_keeps_working() {
 #[test]
 fn a_daemonized_service_keeps_working() {
     use std::io::{Read, Write};
-    if !crate::env::is_alone("lsm::tests::open::a_daemonized_service_keeps_working") {
+    if !aidb_env::testing::forks::is_alone("lsm::tests::open::a_daemonized_service_keeps_working") {
         return;
     }
 
     let dir = tempfile::tempdir().unwrap();
     let (mut from_child, mut notify) = std::io::pipe().unwrap();
     // The process that opened the engine exits while its forked child keeps using it.
-    crate::env::in_child(|| {
+    aidb_env::testing::forks::in_child(|| {
         let db = open(&dir);
         let keyspace = db.keyspace("old", Default::default()).unwrap();
         db.put("before", "1").unwrap();
-        crate::env::fork_off(|| {
+        aidb_env::testing::forks::fork_off(|| {
             let old = keyspace.put("key", "").is_err_and(|error| error.to_string().contains("after the fork"));
             let new = db.put("after", db.get("before").unwrap().unwrap());
             let reopened = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));

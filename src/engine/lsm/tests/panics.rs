@@ -2,7 +2,7 @@
 
 use super::{key, tiny, value};
 use crate::log::test_env::TestEnv;
-use crate::lsm::{DB, Engine, MergeOperator, Options};
+use crate::lsm::{DB, MergeOperator, Options};
 use crate::{Error, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn write_errors_identify_panicked_thread() {
         let dir = TempDir::new().unwrap();
         let env = TestEnv::system();
         let options = Options { wal_segment_bytes: 16 << 20, memtable_bytes: 64 << 10, ..tiny() };
-        let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
+        let db = DB::open_in(env.env(), dir.path(), options).unwrap();
         db.put(key(0), value(0)).unwrap();
         db.flush().unwrap();
         env.doom(thread);

@@ -1,23 +1,23 @@
 //! Tests that no read returns a synced commit before its sync has succeeded.
 
 use crate::log::test_env::TestEnv;
-use crate::lsm::{Durability, Engine, Options, TransactionOptions, WriteBatch, WriteOptions};
+use crate::lsm::{DB, Durability, Options, TransactionOptions, WriteBatch, WriteOptions};
 
-fn open(env: &TestEnv) -> Engine<TestEnv> {
-    let db = Engine::open_in(env.clone(), "/db", Options::default()).unwrap();
+fn open(env: &TestEnv) -> DB {
+    let db = DB::open_in(env.env(), "/db", Options::default()).unwrap();
     db.put("key", "old").unwrap();
     db
 }
 
 /// Commits a new value without waiting for its sync.
-fn begin_put(db: &Engine<TestEnv>) {
+fn begin_put(db: &DB) {
     let mut batch = WriteBatch::new();
     batch.put("key", "new");
     db.begin_write(batch, WriteOptions::default()).map(drop).unwrap();
 }
 
 #[track_caller]
-fn assert_reads(db: &Engine<TestEnv>, expected: &str) {
+fn assert_reads(db: &DB, expected: &str) {
     let snapshot = db.snapshot();
     let scanned = [db.iter().next(), db.iter().next_back(), snapshot.iter().next()];
     let scanned = scanned.map(|entry| entry.unwrap().unwrap().value.to_vec());
@@ -29,7 +29,7 @@ fn assert_reads(db: &Engine<TestEnv>, expected: &str) {
 
 #[test]
 fn a_commit_is_hidden_until_its_sync() {
-    let db = open(&TestEnv::below());
+    let db = open(&TestEnv::default());
     begin_put(&db);
     assert_reads(&db, "old");
     db.persist(Durability::Sync).unwrap();
@@ -38,7 +38,7 @@ fn a_commit_is_hidden_until_its_sync() {
 
 #[test]
 fn a_commit_stays_hidden_after_a_failed_sync() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     let db = open(&env);
     env.fail_syncs(true);
     assert!(db.put("key", "new").is_err());
@@ -48,7 +48,7 @@ fn a_commit_stays_hidden_after_a_failed_sync() {
 
 #[test]
 fn whatever_reveals_a_pending_commit_syncs_it_first() {
-    let reveals: [fn(&Engine<TestEnv>); 4] = [
+    let reveals: [fn(&DB); 4] = [
         |db| {
             let mut batch = WriteBatch::new();
             batch.put("other", "new");
@@ -63,16 +63,16 @@ fn whatever_reveals_a_pending_commit_syncs_it_first() {
         |db| assert!(!db.compare_and_set("key", Some(b"old"), None).unwrap()),
         |db| {
             db.persist(Durability::Os).unwrap();
-            let view = Engine::open_read_only_in(db.env().clone(), "/db", Options::default()).unwrap();
+            let view = DB::open_read_only_in(db.env().clone(), "/db", Options::default()).unwrap();
             assert_eq!(view.get("key").unwrap().unwrap(), b"new");
         },
     ];
 
     for reveal in reveals {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let db = open(&env);
         begin_put(&db);
         reveal(&db);
-        assert_reads(&Engine::open_in(env.fork_durable(), "/db", Options::default()).unwrap(), "new");
+        assert_reads(&DB::open_in(env.fork_durable().env(), "/db", Options::default()).unwrap(), "new");
     }
 }

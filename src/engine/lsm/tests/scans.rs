@@ -3,7 +3,8 @@
 
 use super::{key, value};
 use crate::log::test_env::TestEnv;
-use crate::lsm::{Compression, DB, Durability, Engine, Entry, Options, Statistics, WriteBatch};
+use crate::lsm::{Compression, DB, Durability, Entry, Options, Statistics, WriteBatch};
+use aidb_env::testing::set_limits;
 use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -101,8 +102,9 @@ fn a_large_compaction_does_not_cache_the_data_twice() {
     let dir = TempDir::new().unwrap();
     let options = Options { block_cache_bytes: 256 << 20, compression: crate::Compression::None, ..Options::default() };
     let options = Options { wal: false, durability: Durability::Buffered, ..options };
-    let env = TestEnv::system().with_limits(&[("lsm.retired_table_bytes", u64::MAX)]);
-    let db = Engine::open_in(env, dir.path(), options).unwrap();
+    set_limits(&[("lsm.retired_table_bytes", u64::MAX)]);
+    let env = TestEnv::system();
+    let db = DB::open_in(env.env(), dir.path(), options).unwrap();
     assert!(db.get(key(0)).unwrap().is_none());
     for number in 0..1024 {
         db.put(key(number), vec![0; 32 << 10]).unwrap();
@@ -161,9 +163,10 @@ fn deleted_tables_are_evicted_from_cache() {
 
 #[test]
 fn an_open_iterator_does_not_keep_replaced_tables_in_the_cache() {
-    let env = TestEnv::in_memory().with_limits(&[("lsm.retired_table_bytes", 1)]);
+    set_limits(&[("lsm.retired_table_bytes", 1)]);
+    let env = TestEnv::in_memory();
     let options = Options { durability: Durability::Buffered, ..Options::default() };
-    let db = Engine::open_in(env, Path::new("/db"), options).unwrap();
+    let db = DB::open_in(env.env(), Path::new("/db"), options).unwrap();
     for half in 0..2 {
         for number in (half..20_000).step_by(2) {
             db.put(key(number), value(number)).unwrap();

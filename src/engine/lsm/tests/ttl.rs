@@ -4,7 +4,7 @@ use super::{key, manual_clock_env, tiny};
 use crate::base::coding::put_u64;
 use crate::log::test_env::TestEnv;
 use crate::lsm::config::merge::{AddI64, Append, MergeOperator};
-use crate::lsm::{CompactionFilter, DB, Engine, KeyspaceOptions, Options, TransactionOptions, Verdict, WriteBatch};
+use crate::lsm::{CompactionFilter, DB, KeyspaceOptions, Options, TransactionOptions, Verdict, WriteBatch};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -23,7 +23,7 @@ fn advance_past_ttl(env: &TestEnv) {
     env.suspend(2 * SHORT_TTL.as_micros() as u64);
 }
 
-fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
+fn entries(db: &DB) -> u64 {
     db.statistics().levels.iter().map(|level| level.entries).sum()
 }
 
@@ -31,7 +31,7 @@ fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
 fn value_is_readable_until_it_expires() {
     let dir = TempDir::new().unwrap();
     let env = frozen_clock();
-    let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), tiny()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     db.put("a", "old").unwrap();
     db.flush().unwrap();
@@ -65,7 +65,7 @@ fn value_is_readable_until_it_expires() {
     db.force_compaction().unwrap();
     assert_eq!(entries(&db), 1);
     db.close().unwrap();
-    let db = Engine::open_in(env, dir.path(), tiny()).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), tiny()).unwrap();
     assert_eq!((db.get("a").unwrap(), db.get("b").unwrap().unwrap().to_vec()), (None, both[1].clone()));
     assert!(db.validate_integrity().unwrap().is_sound());
 }
@@ -74,16 +74,16 @@ fn value_is_readable_until_it_expires() {
 fn wal_replay_and_read_only_views_honor_ttls() {
     let dir = TempDir::new().unwrap();
     let env = frozen_clock();
-    let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), tiny()).unwrap();
     db.put_with_ttl("a", "1", SHORT_TTL).unwrap();
     db.persist(crate::lsm::Durability::Os).unwrap();
-    let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
+    let view = DB::open_read_only_in(env.env(), dir.path(), tiny()).unwrap();
     advance_past_ttl(&env);
     assert_eq!(view.get("a").unwrap().unwrap(), b"1", "a view checks expiry as of its last refresh");
     view.refresh().unwrap();
     assert_eq!((view.get("a").unwrap(), view.iter().count()), (None, 0));
     drop(db);
-    let db = Engine::open_in(env, dir.path(), tiny()).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), tiny()).unwrap();
     assert_eq!(db.get("a").unwrap(), None);
 }
 
@@ -93,10 +93,9 @@ fn merge_operands_expire_with_their_base_value() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
     let env = manual_clock_env();
-    let open = || Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
+    let open = || DB::open_in(env.env(), dir.path(), options.clone()).unwrap();
     let db = open();
-    let read =
-        |db: &Engine<TestEnv>, key: &str| db.get(key).unwrap().map(|value| String::from_utf8(value.to_vec()).unwrap());
+    let read = |db: &DB, key: &str| db.get(key).unwrap().map(|value| String::from_utf8(value.to_vec()).unwrap());
     db.put_with_ttl("a", "0", SHORT_TTL).unwrap();
     db.put_with_ttl("stays", "0", LONG_TTL).unwrap();
     db.merge("a", "1").unwrap();
@@ -137,8 +136,8 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
     const YEAR: u64 = 365 * 86_400_000_000;
     let dir = TempDir::new().unwrap();
     let env = manual_clock_env();
-    let open = || Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
-    let has = |db: &Engine<TestEnv>| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
+    let open = || DB::open_in(env.env(), dir.path(), tiny()).unwrap();
+    let has = |db: &DB| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
     let db = open();
     db.put_with_ttl("soon", "", SHORT_TTL).unwrap();
     db.put_with_ttl("later", "", LONG_TTL).unwrap();
@@ -170,12 +169,12 @@ fn large_clock_jump_hides_values_but_defers_removal() {
     let env = manual_clock_env();
     let open_in_year = |year: u64| {
         env.set_wall(year * YEAR);
-        Engine::open_in(env.clone(), dir.path(), tiny()).unwrap()
+        DB::open_in(env.env(), dir.path(), tiny()).unwrap()
     };
     open_in_year(56).put_with_ttl("session", "ada", LONG_TTL).unwrap();
     for _ in 0..2 {
         let db = open_in_year(58);
-        let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
+        let view = DB::open_read_only_in(env.env(), dir.path(), tiny()).unwrap();
         assert_eq!((db.get("session").unwrap(), view.get("session").unwrap(), db.iter().count()), (None, None, 0));
         db.force_compaction().unwrap();
     }
@@ -232,7 +231,7 @@ fn a_merge_keeps_the_remaining_time() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Concat)), ..tiny() };
     let env = manual_clock_env();
-    let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), options).unwrap();
     db.put_with_ttl("a", "0", SHORT_TTL).unwrap();
     env.suspend(SHORT_TTL.as_micros() as u64 / 2);
     db.merge("a", "1").unwrap();
@@ -256,7 +255,7 @@ fn a_transaction_sees_its_own_expiring_values_until_it_commits() {
     let dir = TempDir::new().unwrap();
     let env = frozen_clock();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
-    let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
+    let db = DB::open_in(env.env(), dir.path(), options).unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());
     transaction.put_with_ttl("a", "1", SHORT_TTL).unwrap();
     advance_past_ttl(&env);

@@ -6,12 +6,11 @@
 use super::version::SuperVersion;
 use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::Env;
 use crate::lsm::data::ttl;
 use crate::lsm::metrics::counters::Counters;
 use crate::lsm::reads::value::Value;
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Returns a key that no entry precedes, or else follows. If it has a value, it is the first or last entry.
     pub(in crate::lsm) fn outermost_key(&self, at_front: bool) -> Result<Option<Value>> {
         if let Some((_, table)) = self.version.tables_with_lost().first() {

@@ -26,7 +26,6 @@ pub(crate) use narrow::OwnedRange;
 use super::skip_ranges::SkipRangeReader;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::config::merge::Merger;
 use crate::lsm::data::internal_iterator::MergingIterator;
@@ -130,7 +129,7 @@ struct End {
     pending: bool,
 }
 
-/// A double-ended iterator over entries in key order; see [`Engine::iter`](crate::lsm::Engine::iter).
+/// A double-ended iterator over entries in key order; see [`DB::iter`](crate::lsm::DB::iter).
 ///
 /// [`seek`](DbIterator::seek) repositions the front, and [`seek_for_prev`](DbIterator::seek_for_prev) repositions the
 /// back. Use a [`Cursor`] to change direction freely or to borrow keys and values instead of copying them.
@@ -213,7 +212,7 @@ impl DbIterator {
             let mut versions = 0;
             while entries.valid() && entries.key() == key {
                 versions += 1;
-                match versions == knobs::SKIPS_MAX.get(&CurrentEnv) {
+                match versions == knobs::SKIPS_MAX.get() {
                     true => entries.seek(&key, Tag::new(SeqNum(0), ValueKind::Delete))?,
                     false => entries.next()?,
                 }

@@ -7,13 +7,12 @@
 use super::version::SuperVersion;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag};
-use crate::env::Env;
 use crate::lsm::data::table::LookupKey;
 use crate::lsm::data::values::{ValueLoader, reference_of};
 use crate::lsm::reads::early_reads::ReadPlan;
 use crate::lsm::reads::value::Value;
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Starts reading the data blocks of `keys`, unless reads are being served from memory. Returns whether it did.
     #[inline]
     pub(in crate::lsm) fn start_block_reads(&self, keys: &[LookupKey<'_>], seq: SeqNum) -> bool {

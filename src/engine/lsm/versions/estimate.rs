@@ -9,8 +9,6 @@ use super::version::{SuperVersion, lookup_in_memory, overlapping};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::merge::Merger;
 use crate::lsm::data::ranges::Edge;
@@ -32,7 +30,7 @@ pub struct RangeTotals {
     pub table_bytes: u64,
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Sums up the sources of `from..to` without any I/O. Returns `None` if they include more than `tables_max` tables.
     pub(in crate::lsm) fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
         let edge = Edge::Below(to);
@@ -57,7 +55,7 @@ impl<E: Env> SuperVersion<E> {
     /// Estimates the number of keys visible at the given read point.
     pub(in crate::lsm) fn approximate_len(&self, at: ReadPoint, counters: &Counters) -> Result<u64> {
         let table_entries: u64 = self.version.tables().map(|(_, table)| table.info().entries).sum();
-        if !knobs::COUNTED_ENTRIES_MAX.is_exceeded(&CurrentEnv, table_entries) {
+        if !knobs::COUNTED_ENTRIES_MAX.is_exceeded(table_entries) {
             return self.count_keys(at);
         }
 
@@ -159,7 +157,7 @@ fn has_value(tag: Tag, stored: &[u8], at: ReadPoint) -> bool {
 }
 
 /// Estimates how many bytes of `table` and its blobs fall within `bounds`, from the fraction of data blocks that do.
-fn bytes_within<E: Env>(table: &Table<E>, bounds: &Bounds) -> u64 {
+fn bytes_within(table: &Table, bounds: &Bounds) -> u64 {
     let within = table.bytes_across(bounds.low(), bounds.high.as_deref().unwrap_or_default());
     let fraction = within as f64 / table.bytes_across(&[], &[]) as f64;
     (table.info().bytes_with_values() as f64 * fraction) as u64

@@ -7,7 +7,6 @@ use super::db_iter::{Bounds, ReadView};
 use super::version::{SuperVersion, under};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::data::internal_iterator::{MergingIterator, VecIterator};
 use crate::lsm::data::ranges::{CoverSource, Edge};
 use crate::lsm::data::table::{LostRange, Table};
@@ -16,7 +15,7 @@ use crate::lsm::metrics::counters::Counters;
 use crate::lsm::reads::value::Value;
 use std::sync::Arc;
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Combines the table's newest entry for `key` at `seq` with its range tombstones and lost ranges. Returns `None`
     /// if the lookup must continue in older tables.
     #[inline]
@@ -40,7 +39,7 @@ impl<E: Env> Table<E> {
     }
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Returns the lost ranges within `bounds` that a scan at `seq` must not enter, with their errors. `first` holds
     /// sources that are newer than the memtables.
     #[cold]
@@ -65,7 +64,7 @@ impl<E: Env> SuperVersion<E> {
     pub(in crate::lsm) fn undeleted_parts(
         &self,
         run: usize,
-        table: &Table<E>,
+        table: &Table,
         lost: &LostRange,
         seq: SeqNum,
     ) -> Vec<LostRange> {

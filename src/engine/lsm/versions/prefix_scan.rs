@@ -7,12 +7,12 @@
 
 use super::db_iter::Bounds;
 use super::version::Version;
-use crate::env::Env;
 use crate::lsm::data::table::{PrefixProbe, Table};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 
-impl<E: Env> Version<E> {
+impl Version {
     /// Returns true if `bounds` lie within a single prefix according to any table's prefix filter.
     #[inline]
     pub(super) fn is_prefix_scan(&self, bounds: &Bounds) -> bool {
@@ -26,13 +26,13 @@ impl<E: Env> Version<E> {
         let probe_for = |filter| PrefixProbe::new(filter, &bounds.low, bounds.high.as_deref());
         let newest = self.prefix_filters().iter().copied().find_map(probe_for)?;
 
-        let may_contain = |table: &Arc<Table<E>>| {
+        let may_contain = |table: &Arc<Table>| {
             let Some(filter) = table.prefix_filter() else { return true };
-            planted!(table.env(), "prefix_filter_uses_newest_rule" => let filter = newest.filter);
+            planted!("prefix_filter_uses_newest_rule" => let filter = newest.filter);
             let probe = if filter == newest.filter { Some(newest) } else { probe_for(filter) };
             let is_excluded = probe.is_some_and(|probe| !table.may_contain_prefix(probe, fill_cache));
             if is_excluded {
-                table.env().reached("lsm.prefix_filtered");
+                hooks::reached("lsm.prefix_filtered");
             }
             !is_excluded
         };

@@ -9,9 +9,8 @@
 //!
 //! Source: LevelDB `allowed_seeks`.
 
-use crate::env::CurrentEnv;
-use crate::env::Mono;
 use crate::lsm::config::knobs;
+use aidb_env::Mono;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -64,9 +63,9 @@ impl ReadDebt {
     /// Charges filter probes in batches. `before` is the calling thread's previous probe count.
     #[inline]
     pub(in crate::lsm) fn charge_probes(&self, before: u64, probes: u64) {
-        let batch = knobs::PROBES_PER_CHARGE.get(&CurrentEnv);
+        let batch = knobs::PROBES_PER_CHARGE.get();
         let charged = (before % batch + probes) / batch * batch;
-        knobs::PROBES_PER_CHARGE.record(&CurrentEnv, charged > 0);
+        knobs::PROBES_PER_CHARGE.record(charged > 0);
         self.charge(charged * PROBE_BYTES);
     }
 
@@ -91,10 +90,10 @@ impl ReadDebt {
         if debt == 0 {
             return Balance::Low;
         }
-        let until_discount = self.first_seen.get_or_init(|| now).after(knobs::LONG_LIVED.get(&CurrentEnv)).since(now);
-        knobs::LONG_LIVED.record(&CurrentEnv, until_discount.is_zero());
+        let until_discount = self.first_seen.get_or_init(|| now).after(knobs::LONG_LIVED.get()).since(now);
+        knobs::LONG_LIVED.record(until_discount.is_zero());
         let price = if until_discount.is_zero() { self.price / LONG_LIVED_DIVISOR } else { self.price };
-        if knobs::READ_PRICE_MIN.record(&CurrentEnv, debt > price) {
+        if knobs::READ_PRICE_MIN.record(debt > price) {
             return Balance::Due;
         }
         self.alarm.store(price, Ordering::Relaxed);
@@ -114,17 +113,17 @@ mod tests {
             debt.take_alarm().then(|| (seeks, debt.balance(Mono(0))))
         };
         let alarms: Vec<_> = (1..200).filter_map(alarm).collect();
-        assert_eq!(alarms, [(1, Balance::CheaperIn(knobs::LONG_LIVED.get(&CurrentEnv))), (101, Balance::Due)]);
+        assert_eq!(alarms, [(1, Balance::CheaperIn(knobs::LONG_LIVED.get())), (101, Balance::Due)]);
     }
 
     #[test]
     fn long_lived_version_is_compacted_after_few_reads() {
         let debt = ReadDebt::new(100 * SEEK_BYTES);
-        let later = Mono(0).after(knobs::LONG_LIVED.get(&CurrentEnv));
+        let later = Mono(0).after(knobs::LONG_LIVED.get());
         debt.charge_seeks(1);
         assert_eq!(
             (debt.balance(Mono(0)), debt.balance(later)),
-            (Balance::CheaperIn(knobs::LONG_LIVED.get(&CurrentEnv)), Balance::Low)
+            (Balance::CheaperIn(knobs::LONG_LIVED.get()), Balance::Low)
         );
         for before in 0..200 {
             debt.charge_probes(before, 1);

@@ -23,11 +23,10 @@
 //! memtable.
 
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::CurrentEnv;
-use crate::env::{Env, RwLock};
 use crate::lsm::config::knobs;
 use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::ReadPoint;
+use aidb_env::RwLock;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -37,11 +36,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
 
 /// A keyspace's skip ranges.
-pub(in crate::lsm) struct SkipRanges<E: Env> {
+pub(in crate::lsm) struct SkipRanges {
     /// Highest sequence number that the commit leader has written or is about to write.
     written: AtomicU64,
     is_watched: AtomicBool,
-    all: RwLock<E, WatchedRanges>,
+    all: RwLock<WatchedRanges>,
 }
 
 #[derive(Default)]
@@ -115,9 +114,9 @@ impl<T: Copy> RangeMap<T> {
     }
 }
 
-impl<E: Env> SkipRanges<E> {
-    pub(in crate::lsm) fn new() -> SkipRanges<E> {
-        let all = RwLock::<E, _>::new(WatchedRanges::default());
+impl SkipRanges {
+    pub(in crate::lsm) fn new() -> SkipRanges {
+        let all = RwLock::new(WatchedRanges::default());
         SkipRanges { written: AtomicU64::new(0), is_watched: AtomicBool::new(false), all }
     }
 
@@ -143,7 +142,7 @@ impl<E: Env> SkipRanges<E> {
         }
         let all = &mut *self.all.write();
         let span = (key.to_vec(), [key, b"\0"].concat());
-        let may_split = !knobs::SKIP_SPLITS_PER_RANGE.record(&CurrentEnv, all.splits_left == 0);
+        let may_split = !knobs::SKIP_SPLITS_PER_RANGE.record(all.splits_left == 0);
         all.splits_left -=
             usize::from(all.confirmed.remove(&span, may_split) | all.unconfirmed.remove(&span, may_split));
     }
@@ -171,7 +170,7 @@ impl<E: Env> SkipRanges<E> {
     }
 }
 
-/// A cursor's interface to [`SkipRanges`], with the `Env` type erased.
+/// A cursor's interface to [`SkipRanges`], which a transaction wraps.
 pub(in crate::lsm) trait SkipHints: Send + Sync {
     /// Returns the confirmed range containing `key`, if it is valid for a reader at `at` that sees all commits up to
     /// `visible_seq`.
@@ -180,7 +179,7 @@ pub(in crate::lsm) trait SkipHints: Send + Sync {
     fn record_empty(&self, span: KeySpan, at: ReadPoint, visible_seq: SeqNum);
 }
 
-impl<E: Env> SkipHints for SkipRanges<E> {
+impl SkipHints for SkipRanges {
     fn around(&self, key: &[u8], at: ReadPoint, visible_seq: SeqNum) -> Option<KeySpan> {
         if !self.is_watched() {
             return None;
@@ -213,7 +212,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
             return;
         }
         self.is_watched.store(true, Ordering::SeqCst);
-        all.splits_left = all.splits_left.saturating_add(knobs::SKIP_SPLITS_PER_RANGE.get(&CurrentEnv));
+        all.splits_left = all.splits_left.saturating_add(knobs::SKIP_SPLITS_PER_RANGE.get());
         match SeqNum(self.written.load(Ordering::SeqCst)) {
             watched_from if watched_from <= visible_seq => all.confirmed.insert(span, at),
             watched_from => all.unconfirmed.insert(span, watched_from),
@@ -279,7 +278,7 @@ impl TombstoneRun {
             }
         }
         self.count += 1;
-        knobs::SKIP_LOOKUP_AFTER.divides(&CurrentEnv, self.count as u64)
+        knobs::SKIP_LOOKUP_AFTER.divides(self.count as u64)
     }
 
     /// Records that the range from `low` to `high` was skipped.
@@ -292,8 +291,8 @@ impl TombstoneRun {
             self.first.clone_from(end);
         }
         // Count the keys before the range too, or a run that grows at its start would never be recorded again.
-        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(&CurrentEnv, self.count);
-        self.ranges_skipped += if is_long { knobs::SKIP_JOIN_AFTER.get(&CurrentEnv) } else { 1 };
+        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(self.count);
+        self.ranges_skipped += if is_long { knobs::SKIP_JOIN_AFTER.get() } else { 1 };
         self.count = 0;
     }
 
@@ -304,8 +303,7 @@ impl TombstoneRun {
         let ranges_skipped = std::mem::take(&mut self.ranges_skipped);
         let is_in_run = std::mem::take(&mut self.is_in_run);
 
-        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(&CurrentEnv, count)
-            || knobs::SKIP_JOIN_AFTER.is_reached(&CurrentEnv, ranges_skipped);
+        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(count) || knobs::SKIP_JOIN_AFTER.is_reached(ranges_skipped);
         if is_in_run && is_long { Some(std::mem::take(&mut self.first)) } else { None }
     }
 }
@@ -313,7 +311,6 @@ impl TombstoneRun {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     fn at(seq: u64, time: u64) -> ReadPoint {
         ReadPoint { seq: SeqNum(seq), time }
@@ -324,11 +321,11 @@ mod tests {
     }
 
     /// Looks up a skip range for a reader that sees every commit up to `seq`.
-    fn around(ranges: &SkipRanges<StdEnv>, key: &str, seq: u64) -> Option<KeySpan> {
+    fn around(ranges: &SkipRanges, key: &str, seq: u64) -> Option<KeySpan> {
         ranges.around(key.as_bytes(), at(seq, 0), SeqNum(seq))
     }
 
-    fn write(ranges: &SkipRanges<StdEnv>, key: &str, seq: u64, kind: ValueKind) {
+    fn write(ranges: &SkipRanges, key: &str, seq: u64, kind: ValueKind) {
         ranges.announce(SeqNum(seq));
         if ranges.is_watched() {
             ranges.remove_key(key.as_bytes(), kind);
@@ -337,7 +334,7 @@ mod tests {
 
     #[test]
     fn values_split_a_range_but_tombstones_do_not() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
         write(&ranges, "c", 6, ValueKind::Delete);
         assert_eq!(around(&ranges, "c", 6), Some(span("b", "f")));
@@ -353,7 +350,7 @@ mod tests {
 
     #[test]
     fn writes_during_a_scan_delay_its_skip_range() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         // This write precedes the range being recorded, but is invisible to the scan that records it.
         write(&ranges, "c", 6, ValueKind::Put);
         ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
@@ -368,7 +365,7 @@ mod tests {
 
     #[test]
     fn expired_ranges_are_skipped_only_at_later_times() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         ranges.record_empty(span("", ""), at(5, 50), SeqNum(5));
         assert_eq!(ranges.around(b"a", at(5, 49), SeqNum(5)), None);
         assert_eq!(ranges.around(b"a", at(5, 50), SeqNum(5)), Some(span("", "")));
@@ -376,7 +373,7 @@ mod tests {
 
     #[test]
     fn unused_skip_ranges_are_evicted() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         ranges.record_empty(span("b", "f"), at(5, 0), SeqNum(5));
         ranges.forget_unused();
         assert!(around(&ranges, "c", 5).is_some());
@@ -388,7 +385,7 @@ mod tests {
 
     #[test]
     fn range_count_is_bounded_by_scans_not_writes() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         for low in &lows {
             ranges.record_empty(span(low, &format!("{low}x")), at(5, 0), SeqNum(5));
@@ -397,12 +394,12 @@ mod tests {
         for number in 0..10_000 {
             write(&ranges, &format!("007/{number:05}"), 6, ValueKind::Put);
         }
-        assert_eq!(ranges.all.read().confirmed.0.len(), 100 + 100 * knobs::SKIP_SPLITS_PER_RANGE.get(&CurrentEnv));
+        assert_eq!(ranges.all.read().confirmed.0.len(), 100 + 100 * knobs::SKIP_SPLITS_PER_RANGE.get());
     }
 
     #[test]
     fn a_new_skip_range_replaces_the_parts_that_it_overlaps() {
-        let ranges = SkipRanges::<StdEnv>::new();
+        let ranges = SkipRanges::new();
         for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
             ranges.record_empty(span(low, high), at(seq, 0), SeqNum(seq));
         }

@@ -4,7 +4,7 @@
 //! Read on any thread, replaced under the engine's state lock.
 //!
 //! A shared lock or reference count would make all threads contend for one cache line, so the value is also cached in
-//! one slot per [shard hint](Env::lane). A reader locks its slot and borrows the value from there. Readers never wait
+//! one slot per [shard hint](aidb_env::threads::lane). A reader locks its slot and borrows the value from there. Readers never wait
 //! for a slot: if it is already locked, by the same thread or another with the same hint, they clone an `Arc` instead.
 //!
 //! - **Invariant:** a borrowed value was current when the borrow began. Each value has a generation number, and a stale
@@ -18,7 +18,7 @@
 //! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage,
 //! which fibers share.
 
-use crate::env::{Env, Mutex, MutexGuard, RwLock};
+use aidb_env::{Mutex, MutexGuard, RwLock, threads};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,21 +40,21 @@ impl<T> Clone for VersionedValue<T> {
 
 /// Aligned to its own cache line.
 #[repr(align(64))]
-struct Slot<E: Env, T>(Mutex<E, VersionedValue<T>>);
+struct Slot<T>(Mutex<VersionedValue<T>>);
 
 /// A value that is read often and rarely replaced.
-pub(in crate::lsm) struct SwapCell<E: Env, T> {
-    newest: RwLock<E, VersionedValue<T>>,
+pub(in crate::lsm) struct SwapCell<T> {
+    newest: RwLock<VersionedValue<T>>,
     /// The generation of `newest`. Only written under its lock.
     generation: AtomicU64,
-    slots: [Slot<E, T>; SLOTS],
+    slots: [Slot<T>; SLOTS],
 }
 
-impl<E: Env, T> SwapCell<E, T> {
-    pub(in crate::lsm) fn new(value: T) -> SwapCell<E, T> {
+impl<T> SwapCell<T> {
+    pub(in crate::lsm) fn new(value: T) -> SwapCell<T> {
         let newest = VersionedValue { generation: 0, value: Arc::new(value) };
-        let slots = std::array::from_fn(|_| Slot(Mutex::<E, _>::new(newest.clone())));
-        SwapCell { newest: RwLock::<E, _>::new(newest), generation: AtomicU64::new(0), slots }
+        let slots = std::array::from_fn(|_| Slot(Mutex::new(newest.clone())));
+        SwapCell { newest: RwLock::new(newest), generation: AtomicU64::new(0), slots }
     }
 
     /// Returns an owned reference to the current value.
@@ -64,8 +64,8 @@ impl<E: Env, T> SwapCell<E, T> {
 
     /// Borrows the current value. The guard should only be held briefly.
     #[inline(always)]
-    pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, T> {
-        match self.slots[env.lane() % SLOTS].0.try_lock() {
+    pub(in crate::lsm) fn load(&self) -> SwapGuard<'_, T> {
+        match self.slots[threads::lane() % SLOTS].0.try_lock() {
             Some(mut slot) => {
                 self.update(&mut slot);
                 SwapGuard::Slot(self, slot)
@@ -112,12 +112,12 @@ impl<E: Env, T> SwapCell<E, T> {
 }
 
 /// A borrowed value.
-pub(in crate::lsm) enum SwapGuard<'a, E: Env, T> {
-    Slot(&'a SwapCell<E, T>, MutexGuard<'a, E, VersionedValue<T>>),
+pub(in crate::lsm) enum SwapGuard<'a, T> {
+    Slot(&'a SwapCell<T>, MutexGuard<'a, VersionedValue<T>>),
     Counted(Arc<T>),
 }
 
-impl<E: Env, T> Deref for SwapGuard<'_, E, T> {
+impl<T> Deref for SwapGuard<'_, T> {
     type Target = T;
 
     #[inline]
@@ -129,7 +129,7 @@ impl<E: Env, T> Deref for SwapGuard<'_, E, T> {
     }
 }
 
-impl<E: Env, T> Drop for SwapGuard<'_, E, T> {
+impl<T> Drop for SwapGuard<'_, T> {
     #[inline]
     fn drop(&mut self) {
         if let SwapGuard::Slot(cell, slot) = self {
@@ -142,7 +142,6 @@ impl<E: Env, T> Drop for SwapGuard<'_, E, T> {
 #[allow(clippy::disallowed_methods, reason = "tests of real threads")]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     /// A value that counts its live instances.
     struct LiveCounter(u64, Arc<AtomicU64>);
@@ -163,20 +162,20 @@ mod tests {
     #[test]
     fn old_value_is_freed_with_its_last_reader() {
         let alive = Arc::default();
-        let current = SwapCell::<StdEnv, _>::new(LiveCounter::new(0, &alive));
-        drop(current.load(&StdEnv));
-        let guard = current.load(&StdEnv);
-        let second = current.load(&StdEnv);
+        let current = SwapCell::new(LiveCounter::new(0, &alive));
+        drop(current.load());
+        let guard = current.load();
+        let second = current.load();
         assert!(
             matches!((&guard, &second), (SwapGuard::Slot(..), SwapGuard::Counted(_))),
             "a second borrow must fall back to cloning the Arc"
         );
         current.store(LiveCounter::new(1, &alive));
-        assert_eq!((guard.0, second.0, current.load(&StdEnv).0, current.load_full().0), (0, 0, 1, 1));
+        assert_eq!((guard.0, second.0, current.load().0, current.load_full().0), (0, 0, 1, 1));
         assert_eq!(alive.load(Ordering::SeqCst), 2);
         drop((guard, second));
         assert_eq!(alive.load(Ordering::SeqCst), 1, "the slots hold no old value");
-        assert_eq!(current.load(&StdEnv).0, 1);
+        assert_eq!(current.load().0, 1);
         drop(current);
         assert_eq!(alive.load(Ordering::SeqCst), 0);
     }
@@ -187,7 +186,7 @@ mod tests {
     fn concurrent_readers_never_see_stale_values() {
         let alive = Arc::default();
         let published = AtomicU64::new(0);
-        let current = SwapCell::<StdEnv, _>::new(LiveCounter::new(0, &alive));
+        let current = SwapCell::new(LiveCounter::new(0, &alive));
         let rounds = crate::base::test_scale::scaled(1_000, 20_000);
         std::thread::scope(|scope| {
             for _ in 0..SLOTS + 4 {
@@ -195,7 +194,7 @@ mod tests {
                     let mut newest = 0;
                     while published.load(Ordering::SeqCst) < rounds {
                         let before = published.load(Ordering::SeqCst).max(newest);
-                        let guard = current.load(&StdEnv);
+                        let guard = current.load();
                         assert!(guard.0 >= before, "read {} after {before} was published", guard.0);
                         assert!(guard.0 <= published.load(Ordering::SeqCst) + 1);
                         newest = guard.0;

@@ -19,13 +19,13 @@ use super::skip_ranges::{SkipRangeReader, SkipRanges};
 use super::version::{SuperVersion, Version};
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, Mutex, RwLock};
 use crate::log::Lsn;
 use crate::lsm::config::merge::{MergeOperator, Merger};
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::versions::swap_cell::{SwapCell, SwapGuard};
+use aidb_env::{Mutex, RwLock};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -55,21 +55,21 @@ pub(crate) struct IndexOrigin {
 }
 
 /// Per-keyspace state shared by readers and writers.
-pub(in crate::lsm) struct Tree<E: Env> {
+pub(in crate::lsm) struct Tree {
     pub(in crate::lsm) id: u32,
     /// Empty for the default keyspace.
     pub(in crate::lsm) name: String,
-    options: RwLock<E, Arc<Options>>,
-    super_version: SwapCell<E, SuperVersion<E>>,
+    options: RwLock<Arc<Options>>,
+    super_version: SwapCell<SuperVersion>,
     dropped: AtomicBool,
     /// Number of ingests published to readers.
     ingests: AtomicU64,
     /// Key ranges that scans have found to be empty.
-    pub(in crate::lsm) dead: Arc<SkipRanges<E>>,
+    pub(in crate::lsm) dead: Arc<SkipRanges>,
     /// The merge operator's name, which is recorded in the MANIFEST before the first merge.
     merged_by: OnceLock<Arc<str>>,
     /// Opening a map holds this lock, and so does extending its recorded shape.
-    pub(in crate::lsm) map_handles: Mutex<E, MapHandles>,
+    pub(in crate::lsm) map_handles: Mutex<MapHandles>,
     /// The sequence number since which the map has had its version and indexes, or `u64::MAX` while they change.
     pub(in crate::lsm) format_seq: AtomicU64,
     /// Whether the map has an index keyspace. Valid once the keyspace has a handle.
@@ -77,12 +77,12 @@ pub(in crate::lsm) struct Tree<E: Env> {
     /// The sequence number at which an upgrade created this tree. Older snapshots would take it for empty.
     first_seq: AtomicU64,
     /// The tree that an upgrade has put in this one's place.
-    successor: OnceLock<Arc<Tree<E>>>,
+    successor: OnceLock<Arc<Tree>>,
 }
 
-impl<E: Env> Tree<E> {
+impl Tree {
     /// Creates a tree from its recovered state, using the database-wide `options`.
-    pub(in crate::lsm) fn open(id: u32, name: String, options: Options, recovered: RecoveredTree<E>) -> TreeState<E> {
+    pub(in crate::lsm) fn open(id: u32, name: String, options: Options, recovered: RecoveredTree) -> TreeState {
         let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = recovered;
         let version = Arc::new(version);
         let super_version = SuperVersion {
@@ -92,11 +92,11 @@ impl<E: Env> Tree<E> {
         };
         let tree = Arc::new(Tree {
             id,
-            options: RwLock::<E, _>::new(Arc::new(provisional_options(&name, options))),
+            options: RwLock::new(Arc::new(provisional_options(&name, options))),
             name,
             super_version: SwapCell::new(super_version),
             dropped: AtomicBool::new(false),
-            map_handles: Mutex::<E, _>::new(MapHandles::default()),
+            map_handles: Mutex::new(MapHandles::default()),
             format_seq: AtomicU64::new(0),
             has_indexes: AtomicBool::new(false),
             first_seq: AtomicU64::new(0),
@@ -110,7 +110,7 @@ impl<E: Env> Tree<E> {
 
     /// Returns this tree, or the one that upgrades have put in its place.
     #[inline]
-    pub(in crate::lsm) fn latest(self: &Arc<Self>) -> &Arc<Tree<E>> {
+    pub(in crate::lsm) fn latest(self: &Arc<Self>) -> &Arc<Tree> {
         let mut tree = self;
         while let Some(successor) = tree.successor.get() {
             tree = successor;
@@ -118,7 +118,7 @@ impl<E: Env> Tree<E> {
         tree
     }
 
-    pub(in crate::lsm) fn set_successor(&self, successor: Arc<Tree<E>>) {
+    pub(in crate::lsm) fn set_successor(&self, successor: Arc<Tree>) {
         assert!(self.successor.set(successor).is_ok(), "a tree is replaced only once");
     }
 
@@ -129,7 +129,7 @@ impl<E: Env> Tree<E> {
     }
 
     /// Returns an owned reference to the current super-version, for long-lived readers.
-    pub(in crate::lsm) fn current(&self) -> Arc<SuperVersion<E>> {
+    pub(in crate::lsm) fn current(&self) -> Arc<SuperVersion> {
         self.super_version.load_full()
     }
 
@@ -143,8 +143,8 @@ impl<E: Env> Tree<E> {
 
     /// Borrows the current super-version for a point lookup.
     #[inline]
-    pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, SuperVersion<E>> {
-        self.super_version.load(env)
+    pub(in crate::lsm) fn load(&self) -> SwapGuard<'_, SuperVersion> {
+        self.super_version.load()
     }
 
     /// Returns the number of ingests published to readers.
@@ -313,9 +313,9 @@ impl<E: Env> Tree<E> {
     }
 
     /// Replaces a dropped keyspace's super-version with an empty one, so that it no longer pins any tables.
-    pub(in crate::lsm) fn forget(&self, env: &E) {
+    pub(in crate::lsm) fn forget(&self) {
         let empty_version = SuperVersion {
-            memtable: AnyMemtable::new(env, 1),
+            memtable: AnyMemtable::new(1),
             immutables: Vec::new(),
             version: Arc::new(Version::empty(self.options().levels_max)),
         };
@@ -347,8 +347,8 @@ pub(in crate::lsm) fn provisional_options(name: &str, database: Options) -> Opti
 }
 
 /// A tree's state as recovered on open.
-pub(in crate::lsm) struct RecoveredTree<E: Env> {
-    pub(in crate::lsm) version: Version<E>,
+pub(in crate::lsm) struct RecoveredTree {
+    pub(in crate::lsm) version: Version,
     pub(in crate::lsm) flushed: SeqNum,
     /// The merge operator's name.
     pub(in crate::lsm) merge_operator: Option<String>,
@@ -357,13 +357,13 @@ pub(in crate::lsm) struct RecoveredTree<E: Env> {
 }
 
 /// The part of a tree that is guarded by the state lock.
-pub(in crate::lsm) struct TreeState<E: Env> {
-    pub(in crate::lsm) tree: Arc<Tree<E>>,
+pub(in crate::lsm) struct TreeState {
+    pub(in crate::lsm) tree: Arc<Tree>,
     /// The active memtable.
     pub(in crate::lsm) memtable: ActiveMemtable,
     /// Full memtables, oldest first.
     pub(in crate::lsm) immutables: VecDeque<Arc<ImmutableMemtable>>,
-    pub(in crate::lsm) version: Arc<Version<E>>,
+    pub(in crate::lsm) version: Arc<Version>,
     /// Every entry up to this sequence number has been flushed.
     pub(in crate::lsm) flushed: SeqNum,
     /// Corruption that a compaction could not go around. Until it is repaired or deleted, this tree has no compactions
@@ -371,7 +371,7 @@ pub(in crate::lsm) struct TreeState<E: Env> {
     pub(in crate::lsm) damage: Option<Error>,
 }
 
-impl<E: Env> TreeState<E> {
+impl TreeState {
     /// Publishes the current memtables and tables to readers.
     pub(in crate::lsm) fn publish(&self) {
         self.tree.super_version.store(SuperVersion {
@@ -401,8 +401,8 @@ pub(in crate::lsm) struct ActiveMemtable {
 }
 
 impl ActiveMemtable {
-    pub(in crate::lsm) fn new<E: Env>(env: &E, bytes: usize) -> ActiveMemtable {
-        ActiveMemtable::of(AnyMemtable::new(env, bytes))
+    pub(in crate::lsm) fn new(bytes: usize) -> ActiveMemtable {
+        ActiveMemtable::of(AnyMemtable::new(bytes))
     }
 
     pub(in crate::lsm) fn of(entries: AnyMemtable) -> ActiveMemtable {

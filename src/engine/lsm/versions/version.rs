@@ -23,7 +23,6 @@ use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::{SortedMap, SortedSet};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::prefix_filter::PrefixFilter;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -40,40 +39,39 @@ use crate::lsm::metrics::counters::Counters;
 use crate::lsm::metrics::counters::LevelStatistics;
 use crate::lsm::reads::value::Value;
 use crate::lsm::versions::read_debt::ReadDebt;
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// A sorted run of disjoint tables. Cursors share the slice, so opening one takes constant time.
-pub(in crate::lsm) type Sorted<E> = Arc<[Arc<Table<E>>]>;
+pub(in crate::lsm) type Sorted = Arc<[Arc<Table>]>;
 
 /// A keyspace's tables at one point in time.
-pub(in crate::lsm) struct Version<E: Env> {
-    levels: Vec<Vec<Arc<Table<E>>>>,
+pub(in crate::lsm) struct Version {
+    levels: Vec<Vec<Arc<Table>>>,
     /// All sorted runs in lookup order: the L0 runs, newest first, followed by each non-empty level.
-    sorted: Vec<Sorted<E>>,
+    sorted: Vec<Sorted>,
     /// Number of sorted runs in L0.
     runs: usize,
     /// Whether any table has range tombstones.
     has_ranges: bool,
     /// The tables that have lost ranges, with their positions in `sorted`.
-    with_lost: Vec<(usize, Arc<Table<E>>)>,
+    with_lost: Vec<(usize, Arc<Table>)>,
     /// The distinct prefix filters used by the tables, newest first.
     prefix_filters: Vec<PrefixFilter>,
     /// The blob files referenced by the tables.
-    values: Arc<ValueFiles<E>>,
+    values: Arc<ValueFiles>,
     debt: ReadDebt,
 }
 
-impl<E: Env> Version<E> {
+impl Version {
     /// Returns a new version with tables removed and added. `values` lists new blob files that the added tables may
     /// reference.
     pub(in crate::lsm) fn apply(
         &self,
-        env: &E,
         removed: &[(usize, u64)],
-        added: &[(usize, Arc<Table<E>>)],
-        values: &[Arc<ValueFile<E>>],
-    ) -> Version<E> {
+        added: &[(usize, Arc<Table>)],
+        values: &[Arc<ValueFile>],
+    ) -> Version {
         let mut levels = self.levels.clone();
         let mut removed_tables = Vec::with_capacity(removed.len());
         for (level, file_no) in removed {
@@ -87,17 +85,17 @@ impl<E: Env> Version<E> {
         }
         let old = removed_tables.iter().map(|table| table.info());
         let new = added.iter().map(|(_, table)| table.info());
-        let values = self.values.apply(env, old, new, values);
+        let values = self.values.apply(old, new, values);
         let values = values.unwrap_or_else(|(file_no, reason)| panic!("blob file {file_no}: {reason}"));
-        let version = Version { values: Arc::new(values), ..Version::sorted(env, levels) };
-        if let Some((level, a, b)) = version.overlap(env) {
+        let version = Version { values: Arc::new(values), ..Version::sorted(levels) };
+        if let Some((level, a, b)) = version.overlap() {
             panic!("tables {a} and {b} overlap in level {level}");
         }
         version
     }
 
     /// Creates a version with no tables.
-    pub(in crate::lsm) fn empty(levels: usize) -> Version<E> {
+    pub(in crate::lsm) fn empty(levels: usize) -> Version {
         let levels = (0..levels).map(|_| Vec::new()).collect();
         Version {
             levels,
@@ -113,16 +111,16 @@ impl<E: Env> Version<E> {
 
     /// Creates a version from unsorted tables, with no blob files attached. The caller must check for
     /// [`overlap`](Version::overlap).
-    pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
+    pub(in crate::lsm) fn sorted(mut levels: Vec<Vec<Arc<Table>>>) -> Version {
         let (l0, below) = levels.split_first_mut().expect("a version has at least one level");
         l0.order_by_key(|table| std::cmp::Reverse(table.info().seq_max));
-        planted!(env, "l0_newest_order_wrong" => l0.reverse());
+        planted!("l0_newest_order_wrong" => l0.reverse());
         for level in below {
             level.order_by(|a, b| a.info().low().cmp(b.info().low()));
         }
 
         let has_ranges = levels.iter().concat_map(|level| level).any(|table| table.ranges().is_some());
-        let mut sorted: Vec<Sorted<E>> = group_into_runs(&levels[0]).into_iter().map(Arc::from).collect();
+        let mut sorted: Vec<Sorted> = group_into_runs(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
         let mut with_lost = Vec::new();
@@ -141,7 +139,7 @@ impl<E: Env> Version<E> {
             }
         }
 
-        let price = l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(knobs::READ_PRICE_MIN.get(env)));
+        let price = l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(knobs::READ_PRICE_MIN.get()));
         Version {
             levels,
             sorted,
@@ -158,18 +156,14 @@ impl<E: Env> Version<E> {
     ///
     /// # Errors
     /// Returns a blob file's number and a description of the problem if it lacks a referenced value.
-    pub(in crate::lsm) fn with_values(
-        self,
-        env: &E,
-        files: &[Arc<ValueFile<E>>],
-    ) -> Result<Version<E>, (u64, &'static str)> {
+    pub(in crate::lsm) fn with_values(self, files: &[Arc<ValueFile>]) -> Result<Version, (u64, &'static str)> {
         let tables = self.tables().map(|(_, table)| table.info());
-        let values = ValueFiles::default().apply(env, std::iter::empty(), tables, files)?;
+        let values = ValueFiles::default().apply(std::iter::empty(), tables, files)?;
         Ok(Version { values: Arc::new(values), ..self })
     }
 
     /// Returns the blob files that the tables refer to.
-    pub(in crate::lsm) fn values(&self) -> &Arc<ValueFiles<E>> {
+    pub(in crate::lsm) fn values(&self) -> &Arc<ValueFiles> {
         &self.values
     }
 
@@ -182,9 +176,9 @@ impl<E: Env> Version<E> {
     }
 
     /// Looks for two tables that overlap illegally, and returns their level and file numbers.
-    pub(in crate::lsm) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
+    pub(in crate::lsm) fn overlap(&self) -> Option<(usize, u64, u64)> {
         let l0 = &self.levels[0][..];
-        planted!(env, "l0_newest_order_wrong" => let l0 = &l0[..0]);
+        planted!("l0_newest_order_wrong" => let l0 = &l0[..0]);
         let l0 = l0.iter().enumerate().find_map(|(at, newer)| {
             let mut interleaved = l0[at + 1..].iter().take_while(|older| newer.info().seq_min <= older.info().seq_max);
             Some((0, [newer, interleaved.find(|older| newer.info().meets(older.info()))?]))
@@ -196,17 +190,17 @@ impl<E: Env> Version<E> {
         l0.or(below).map(|(level, pair)| (level, pair[0].info().file_no, pair[1].info().file_no))
     }
 
-    pub(in crate::lsm) fn levels(&self) -> &[Vec<Arc<Table<E>>>] {
+    pub(in crate::lsm) fn levels(&self) -> &[Vec<Arc<Table>>] {
         &self.levels
     }
 
     /// Returns the sorted runs in L0, newest first.
-    pub(in crate::lsm) fn runs(&self) -> &[Sorted<E>] {
+    pub(in crate::lsm) fn runs(&self) -> &[Sorted] {
         &self.sorted[..self.runs]
     }
 
     /// Returns all sorted runs in lookup order, so that newer versions of a key come first.
-    pub(in crate::lsm) fn sorted_tables(&self) -> &[Sorted<E>] {
+    pub(in crate::lsm) fn sorted_tables(&self) -> &[Sorted] {
         &self.sorted
     }
 
@@ -217,7 +211,7 @@ impl<E: Env> Version<E> {
 
     /// Returns the tables that have lost ranges, each with the position of its [sorted run](Self::sorted_tables).
     #[inline]
-    pub(super) fn tables_with_lost(&self) -> &[(usize, Arc<Table<E>>)] {
+    pub(super) fn tables_with_lost(&self) -> &[(usize, Arc<Table>)] {
         &self.with_lost
     }
 
@@ -225,12 +219,12 @@ impl<E: Env> Version<E> {
         &self.prefix_filters
     }
 
-    pub(in crate::lsm) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+    pub(in crate::lsm) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
         self.levels.iter().enumerate().concat_map(|(number, level)| level.iter().map(move |table| (number, table)))
     }
 
     /// Returns the tables in `level` whose keys or range tombstones overlap the range from `low` to `edge`.
-    pub(in crate::lsm) fn overlapping(&self, level: usize, low: &[u8], edge: Edge<'_>) -> &[Arc<Table<E>>] {
+    pub(in crate::lsm) fn overlapping(&self, level: usize, low: &[u8], edge: Edge<'_>) -> &[Arc<Table>] {
         assert!(level >= 1, "level 0 is not sorted by key");
         overlapping(&self.levels[level], low, edge)
     }
@@ -251,7 +245,7 @@ impl<E: Env> Version<E> {
         }
 
         // A lost range also stands for the older entries that were dropped beneath it.
-        let is_visible = |table: &Table<E>| table.info().seq_min <= seq || !table.lost().is_empty();
+        let is_visible = |table: &Table| table.info().seq_min <= seq || !table.lost().is_empty();
         for (at, table) in self.covering(key).filter(|(_, table)| is_visible(table)) {
             if CACHE_ONLY {
                 table.check_index_cached(key, seq)?;
@@ -295,7 +289,7 @@ impl<E: Env> Version<E> {
         // A prefix scan is charged once its filters have been probed.
         if self.debt.is_tracked() && !self.is_prefix_scan(bounds) {
             let overlaps_bounds =
-                |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.upper_bound()).is_empty();
+                |sorted: &&Sorted| !overlapping(sorted, bounds.low(), bounds.upper_bound()).is_empty();
             let seeks = self.sorted.iter().take(self.runs + 1).filter(overlaps_bounds).count();
             self.debt.charge_seeks(seeks.saturating_sub(1) as u64);
         }
@@ -309,8 +303,8 @@ impl<E: Env> Version<E> {
 
     /// Iterates over the tables whose range contains `key`, newest first, along with their sorted run indexes.
     #[inline]
-    pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
-        let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
+    pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table>)> {
+        let reaching = |sorted: &[Arc<Table>]| sorted.partition_point(|table| !table.info().reaches(key));
         let tables =
             self.sorted.iter().enumerate().filter_map(move |(at, sorted)| Some((at, sorted.get(reaching(sorted))?)));
         tables.filter(move |(_, table)| table.info().covers(key))
@@ -324,7 +318,7 @@ impl<E: Env> Version<E> {
 
     /// Returns per-level table statistics.
     pub(in crate::lsm) fn level_statistics(&self) -> Vec<LevelStatistics> {
-        let level = |tables: &Vec<Arc<Table<E>>>| {
+        let level = |tables: &Vec<Arc<Table>>| {
             let mut level = LevelStatistics { files: tables.len() as u64, ..LevelStatistics::default() };
             for info in tables.iter().map(|table| table.info()) {
                 level.bytes += info.file_bytes;
@@ -352,22 +346,18 @@ impl<E: Env> Version<E> {
 
 /// Returns the tables whose keys or range tombstones overlap the range from `low` to `edge`. `tables` must be a sorted
 /// run.
-pub(in crate::lsm) fn overlapping<'a, E: Env>(
-    tables: &'a [Arc<Table<E>>],
-    low: &[u8],
-    edge: Edge<'_>,
-) -> &'a [Arc<Table<E>>] {
+pub(in crate::lsm) fn overlapping<'a>(tables: &'a [Arc<Table>], low: &[u8], edge: Edge<'_>) -> &'a [Arc<Table>] {
     let from = tables.partition_point(|table| !table.info().reaches(low));
     let count = tables[from..].partition_point(|table| edge.holds(table.info().low()));
     &tables[from..from + count]
 }
 
 /// Groups L0 tables into sorted runs. Each table goes into the run directly above the newest run that it overlaps.
-fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
-    let mut oldest_first: Vec<Vec<Arc<Table<E>>>> = Vec::new();
+fn group_into_runs(newest_first: &[Arc<Table>]) -> Vec<Vec<Arc<Table>>> {
+    let mut oldest_first: Vec<Vec<Arc<Table>>> = Vec::new();
     for table in newest_first.iter().rev() {
         let info = table.info();
-        let meets = |run: &Vec<Arc<Table<E>>>| !overlapping(run, info.low(), info.high()).is_empty();
+        let meets = |run: &Vec<Arc<Table>>| !overlapping(run, info.low(), info.high()).is_empty();
         let at = oldest_first.iter().rposition(meets).map_or(0, |older| older + 1);
         if at == oldest_first.len() {
             oldest_first.push(Vec::new());
@@ -380,11 +370,11 @@ fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<
 }
 
 /// Returns how many bytes compacting L0 would rewrite, or `None` if there is nothing to merge. L0 is `sorted[..runs]`.
-fn l0_compaction_price<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
+fn l0_compaction_price(sorted: &[Sorted], runs: usize) -> Option<u64> {
     let l0 = || sorted[..runs].iter().concat_map(|run| run.iter());
     let next = sorted.get(runs).into_iter().concat_map(|level| level.iter());
     let below = next.filter(|table| l0().any(|above| above.info().meets(table.info())));
-    let bytes = |table: &Arc<Table<E>>| table.info().file_bytes;
+    let bytes = |table: &Arc<Table>| table.info().file_bytes;
     let below: u64 = below.map(bytes).sum();
     (runs > 1 || below > 0).then(|| below + l0().map(bytes).sum::<u64>())
 }
@@ -541,14 +531,14 @@ impl ReplayedTree {
 }
 
 /// The memtables and tables that a reader searches, newest first.
-pub(in crate::lsm) struct SuperVersion<E: Env> {
+pub(in crate::lsm) struct SuperVersion {
     pub(in crate::lsm) memtable: AnyMemtable,
     /// Newest first.
     pub(in crate::lsm) immutables: Vec<Arc<ImmutableMemtable>>,
-    pub(in crate::lsm) version: Arc<Version<E>>,
+    pub(in crate::lsm) version: Arc<Version>,
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Returns the newest entry or covering range tombstone for `key` that is visible at `seq`. The search stops at the
     /// first source that has either.
     #[inline]
@@ -675,7 +665,7 @@ impl<E: Env> SuperVersion<E> {
     }
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Returns true if any memtable is non-empty.
     pub(in crate::lsm) fn has_memtables(&self) -> bool {
         !self.immutables.is_empty() || !self.memtable.is_empty()
@@ -699,15 +689,15 @@ impl<E: Env> SuperVersion<E> {
 }
 
 /// An iterator source that pins a super-version.
-pub(in crate::lsm) struct SuperSource<E: Env>(pub(in crate::lsm) Arc<SuperVersion<E>>);
+pub(in crate::lsm) struct SuperSource(pub(in crate::lsm) Arc<SuperVersion>);
 
-impl<E: Env> Source for SuperSource<E> {
+impl Source for SuperSource {
     fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator> {
         Ok(self.0.merged(view, Vec::new(), bounds))
     }
 }
 
-impl<E: Env> SuperVersion<E> {
+impl SuperVersion {
     /// Opens a cursor within `limits` on each source, newest first. The cursors skip entries that are range-deleted in
     /// `view`.
     ///
@@ -731,7 +721,7 @@ impl<E: Env> SuperVersion<E> {
             sources.push((memtable.iter(), memtable.ranges().into_iter().map(layer).collect(), memtable.rewritten()));
         }
 
-        let layer = |tables: &[Arc<Table<E>>]| {
+        let layer = |tables: &[Arc<Table>]| {
             let sets: Vec<_> = match version.has_ranges {
                 true => tables.iter().filter_map(|table| table.ranges()).cloned().collect(),
                 false => Vec::new(),
@@ -742,7 +732,7 @@ impl<E: Env> SuperVersion<E> {
         for (at, sorted) in version.sorted.iter().enumerate() {
             let tombstones = layer(sorted);
             if selected.is_some_and(|selected| selected.binary_search(&at).is_err()) {
-                planted!(sorted[0].env(), "prefix_filter_skips_range_tombstones" => continue);
+                planted!("prefix_filter_skips_range_tombstones" => continue);
                 if !tombstones.is_empty() {
                     sources.push((Box::new(MergingIterator::new(Vec::new())), tombstones, None));
                 }

@@ -7,11 +7,10 @@ use super::shard::Shard;
 use super::undo::{Edit, LogId, UndoLogs};
 use crate::base::Result;
 use crate::base::hash::scatter;
-use crate::env::Env;
 use crate::lsm::{Value, WriteBatch};
 use std::sync::atomic::Ordering;
 
-impl<E: Env> LockedTrees for MemoryStore<E> {
+impl LockedTrees for MemoryStore {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree)) {
         read(&self.shards[shard_of(key)].read().others);
     }
@@ -41,7 +40,7 @@ impl<E: Env> LockedTrees for MemoryStore<E> {
     }
 }
 
-impl<E: Env> MemoryStore<E> {
+impl MemoryStore {
     #[inline]
     fn change_tree<R>(&self, shard: usize, change: impl FnOnce(&mut UndoLogs, &mut Tree) -> R) -> R {
         let Shard { others, undo, .. } = &mut *self.shards[shard].write();
@@ -52,7 +51,7 @@ impl<E: Env> MemoryStore<E> {
     }
 }
 
-impl<E: Env> InMemory for MemoryStore<E> {
+impl InMemory for MemoryStore {
     fn held_bytes(&self) -> usize {
         MemoryStore::held_bytes(self)
     }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::base::test_scale::scaled;
-use crate::env::EnvJoin;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -83,7 +82,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(50, 200) as u32))]
     #[test]
     fn matches_btreemap(batches in vec(vec(op(), 1..30), 1..6), later in vec(op(), 1..10), ranges in vec((key(), key(), key()), 8)) {
-        let store = MemoryStore::<StdEnv>::new();
+        let store = MemoryStore::new();
         let mut model = Model::new();
         for batch in batches {
             apply_both(&store, &mut model, batch);
@@ -113,7 +112,7 @@ proptest! {
 
 #[test]
 fn sampling_stays_in_range_and_covers_every_entry() {
-    let store = MemoryStore::<StdEnv>::new();
+    let store = MemoryStore::new();
     store.begin_touch(7);
     let mut writes = WriteBatch::new();
     let record = |epoch: u8, slot: u8, number: u16| [&[1, 0, 0, 0, epoch, slot][..], &number.to_be_bytes()].concat();
@@ -150,7 +149,7 @@ fn sampling_stays_in_range_and_covers_every_entry() {
 fn iterators_never_see_a_partial_batch() {
     // Two records in different shards and an entry in a third, which are always written together.
     let keys = [&b"\x01\0\0\0\0\x00\x01a"[..], b"\x01\0\0\0\0\x3f\x01b", b"\x03\0\0\0\0when"];
-    let store = Arc::new(MemoryStore::<StdEnv>::new());
+    let store = Arc::new(MemoryStore::new());
     let write = move |store: &MemoryStore, round: u32| {
         let mut writes = WriteBatch::new();
         for key in &keys {
@@ -159,7 +158,7 @@ fn iterators_never_see_a_partial_batch() {
         store.write(&mut writes).unwrap();
     };
     write(&store, 0);
-    let writer = StdEnv.spawn("writer", {
+    let writer = Env::current().spawn("writer", {
         let store = Arc::clone(&store);
         move || {
             for round in 1..3000 {
@@ -177,7 +176,7 @@ fn iterators_never_see_a_partial_batch() {
 
 #[test]
 fn an_invalid_operation_rejects_the_whole_batch() {
-    let store = MemoryStore::<StdEnv>::new();
+    let store = MemoryStore::new();
     let mut writes = WriteBatch::new();
     writes.put(b"first", b"1");
     writes.merge(b"second", b"2");
@@ -193,7 +192,7 @@ fn an_invalid_operation_rejects_the_whole_batch() {
 
 #[test]
 fn deleting_entries_frees_their_memory() {
-    let store = MemoryStore::<StdEnv>::new();
+    let store = MemoryStore::new();
     let empty = store.held_bytes();
     let mut writes = WriteBatch::new();
     for number in 0..10_000u32 {
@@ -208,7 +207,7 @@ fn deleting_entries_frees_their_memory() {
 
 #[test]
 fn large_deletions_are_freed_by_the_caller_that_takes_them() {
-    let store = MemoryStore::<StdEnv>::new();
+    let store = MemoryStore::new();
     let mut writes = WriteBatch::new();
     let empty = store.held_bytes();
     for (zone, count, is_queued) in [(1, 2000, false), (1, 2000, true), (2, 2000, true), (2, 20, false)] {
@@ -223,7 +222,7 @@ fn large_deletions_are_freed_by_the_caller_that_takes_them() {
 
 #[test]
 fn a_write_during_a_snapshot_copies_no_other_record() {
-    let store = MemoryStore::<StdEnv>::new();
+    let store = MemoryStore::new();
     let mut writes = WriteBatch::new();
     let key = |number: u8| [1, 0, 0, 0, 0, 7, number];
     for number in 0..4 {
@@ -244,11 +243,11 @@ fn a_write_during_a_snapshot_copies_no_other_record() {
 fn multi_shard_batch_blocks_snapshots_but_not_writers() {
     let keys = [[1, 0, 0, 0, 0, 0], [1, 0, 0, 0, 0, 63]];
     for bug in ["", "cmd_shards_without_gate"] {
-        let store = Arc::new(MemoryStore::in_env(StdEnv));
+        let store = Arc::new(MemoryStore::in_env(&Env::current()));
         let second = store.shards[63].read();
         let shared = store.clone();
-        let writer = StdEnv.spawn("writer", move || {
-            crate::env::plant(bug);
+        let writer = Env::current().spawn("writer", move || {
+            aidb_env::testing::plant(bug);
             let mut writes = WriteBatch::new();
             for key in &keys {
                 writes.put(key, b"new");

@@ -9,15 +9,14 @@ use super::map::Indexed;
 use super::reverse;
 use super::verify::{IndexedRows, NO_STAMP};
 use crate::base::{Error, Result, logging};
-use crate::env::Env;
-use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, Duplicate, Engine, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
+use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, DB, Duplicate, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
 use crate::lsm::{IndexOrigin, ReadOnly, Readable, WriteBatch, index_keyspace_name};
-use crate::planted;
 use crate::typed::catalog::NewRecords;
 use crate::typed::open::{LockedMap, MapRequest};
 use crate::typed::record::{self, MapRecord};
 use crate::typed::upgrade::{EarlierPass, MapSwitch};
 use crate::typed::{KeyWriter, MapContext};
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -41,29 +40,18 @@ impl BuildState {
 }
 
 /// How the stored indexes of a map differ from the declared ones.
-pub(in crate::typed) struct IndexPlan<E: Env> {
+#[derive(Default)]
+pub(in crate::typed) struct IndexPlan {
     /// The keyspace and state of each declared index.
-    declared: Vec<(Option<Keyspace<E>>, BuildState)>,
-    reverse: Option<Keyspace<E>>,
+    declared: Vec<(Option<Keyspace>, BuildState)>,
+    reverse: Option<Keyspace>,
     builds_reverse: bool,
-    undeclared: Vec<Keyspace<E>>,
+    undeclared: Vec<Keyspace>,
     /// Whether the list in the map's record is out of date.
     changes_list: bool,
 }
 
-impl<E: Env> Default for IndexPlan<E> {
-    fn default() -> Self {
-        IndexPlan {
-            declared: Vec::new(),
-            reverse: None,
-            builds_reverse: false,
-            undeclared: Vec::new(),
-            changes_list: false,
-        }
-    }
-}
-
-impl<E: Env> IndexPlan<E> {
+impl IndexPlan {
     pub(in crate::typed) fn for_new_rows(declaration: &MapRequest<'_>) -> Self {
         let declared = vec![(None, BuildState::Unusable); declaration.specs().len()];
         IndexPlan { builds_reverse: !declared.is_empty(), declared, ..IndexPlan::default() }
@@ -96,7 +84,7 @@ impl MapRequest<'_> {
     }
 }
 
-pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &MapRequest<'_>) -> Result<()> {
+pub(in crate::typed) fn check_no_filter(db: &DB, declaration: &MapRequest<'_>) -> Result<()> {
     let name = &declaration.types.name;
     if !declaration.specs().is_empty() && db.has_compaction_filter(name) {
         return Err(Error::invalid_argument(format_args!(
@@ -106,7 +94,7 @@ pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &Ma
     Ok(())
 }
 
-impl<E: Env> LockedMap<'_, E> {
+impl LockedMap<'_> {
     pub(in crate::typed) fn check_declared_indexes(&self, declaration: &MapRequest<'_>) -> Result<()> {
         self.check_indexes_are_known(declaration, "")?;
         self.check_same_functions(declaration)?;
@@ -148,7 +136,7 @@ impl<E: Env> LockedMap<'_, E> {
         &self,
         declaration: &MapRequest<'_>,
         earlier: &EarlierPass,
-    ) -> Result<IndexPlan<E>> {
+    ) -> Result<IndexPlan> {
         let specs = declaration.specs();
         if specs.is_empty() && self.record.indexes.is_none() {
             return Ok(IndexPlan::default());
@@ -186,8 +174,8 @@ impl<E: Env> LockedMap<'_, E> {
     fn verify_indexes(
         &self,
         schema: &IndexSchema,
-        declared: &mut [(Option<Keyspace<E>>, BuildState)],
-        reverse: Option<&Keyspace<E>>,
+        declared: &mut [(Option<Keyspace>, BuildState)],
+        reverse: Option<&Keyspace>,
     ) -> Result<()> {
         let ids = Vec::from_iter(declared.iter().map(|(keyspace, _)| keyspace.as_ref().map_or(0, Keyspace::id)));
         let stamp = schema.stamp(self.db, &ids);
@@ -202,7 +190,7 @@ impl<E: Env> LockedMap<'_, E> {
             indexes.push(keyspace.map(|keyspace| snapshot.of(keyspace).map(|it| (it, ids[at]))).transpose()?);
         }
         let reverse = reverse.map(|reverse| snapshot.of(reverse)).transpose()?;
-        let verdict = schema.verify(self.db.env(), &IndexedRows { rows: snapshot.of(self.rows)?, reverse, indexes })?;
+        let verdict = schema.verify(&IndexedRows { rows: snapshot.of(self.rows)?, reverse, indexes })?;
 
         for (at, (_, state)) in declared.iter_mut().enumerate() {
             if verdict.has_changed[at] {
@@ -220,10 +208,7 @@ impl<E: Env> LockedMap<'_, E> {
     }
 
     /// Returns the record which says that this build is the last to have used the `indexes`, unless it is stored.
-    pub(in crate::typed) fn new_stamp(
-        &self,
-        indexes: &IndexSet<Keyspace<E>>,
-    ) -> Result<Option<(KeyWriter, KeyWriter)>> {
+    pub(in crate::typed) fn new_stamp(&self, indexes: &IndexSet<Keyspace>) -> Result<Option<(KeyWriter, KeyWriter)>> {
         let IndexSet { schema, ids, .. } = indexes;
         let all_match = schema.matching_ids.iter().map(|id| id.load(Relaxed)).eq(ids.iter().copied());
         let stamp = if all_match { schema.stamp(self.db, ids) } else { NO_STAMP };
@@ -276,7 +261,7 @@ impl<E: Env> LockedMap<'_, E> {
         &self,
         declaration: &MapRequest<'_>,
         earlier: &EarlierPass,
-    ) -> Result<Option<IndexSet<Keyspace<E>>>> {
+    ) -> Result<Option<IndexSet<Keyspace>>> {
         if declaration.specs().is_empty() {
             // Release 0.4.0 may have left a scratch keyspace behind, which would block plain writes.
             self.rows.drop_indexes()?;
@@ -312,11 +297,11 @@ pub(in crate::typed) struct IndexBuilder<'a> {
 
 impl<'a> IndexBuilder<'a> {
     /// Does all that `plan` requires for the map `map_id` without its rows. Returns `None` if they are not needed.
-    pub(in crate::typed) fn start<E: Env>(
-        switch: &mut MapSwitch<'a, E>,
+    pub(in crate::typed) fn start(
+        switch: &mut MapSwitch<'a>,
         map_id: u32,
         declaration: &'a MapRequest<'a>,
-        plan: &IndexPlan<E>,
+        plan: &IndexPlan,
     ) -> Result<Option<Self>> {
         for keyspace in &plan.undeclared {
             switch.load.drop_keyspace(keyspace);
@@ -353,10 +338,10 @@ impl<'a> IndexBuilder<'a> {
     }
 
     /// Carries over the entries that are not computed again.
-    fn add_existing_entries<E: Env>(&mut self, load: &mut BulkLoad<'a, E>, plan: &IndexPlan<E>) -> Result<()> {
+    fn add_existing_entries(&mut self, load: &mut BulkLoad<'a>, plan: &IndexPlan) -> Result<()> {
         let keeps_some = plan.declared.iter().any(|(_, state)| *state == BuildState::Finished);
         if let (Some(old), true) = (&plan.reverse, keeps_some) {
-            planted!(old.engine().env(), "index_build_forgets_other_indexes" => return Ok(()));
+            planted!("index_build_forgets_other_indexes" => return Ok(()));
             for_each_entry(old, &mut |row, listed, expiry| load.put(self.reverse, (row, listed), expiry, &[]))?;
         }
 
@@ -382,9 +367,9 @@ impl<'a> IndexBuilder<'a> {
         self.targets.iter().flatten().map(|(_, last)| last.clone()).min().flatten()
     }
 
-    pub(in crate::typed) fn add_row<E: Env>(
+    pub(in crate::typed) fn add_row(
         &mut self,
-        load: &mut BulkLoad<'a, E>,
+        load: &mut BulkLoad<'a>,
         key: &[u8],
         value: &[u8],
         expiry: Option<u64>,
@@ -406,7 +391,7 @@ impl<'a> IndexBuilder<'a> {
 type VisitEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Result<()>;
 
 /// Passes the key, value and expiry of each live entry to `visit`.
-fn for_each_entry<E: Env>(keyspace: &Keyspace<E>, visit: VisitEntry<'_>) -> Result<()> {
+fn for_each_entry(keyspace: &Keyspace, visit: VisitEntry<'_>) -> Result<()> {
     let mut cursor = keyspace.iter().without_caching().into_cursor()?;
     cursor.seek_to_first()?;
     while cursor.valid() {
@@ -416,11 +401,11 @@ fn for_each_entry<E: Env>(keyspace: &Keyspace<E>, visit: VisitEntry<'_>) -> Resu
     Ok(())
 }
 
-impl<E: Env> IndexSet<ReadOnly<E>> {
+impl IndexSet<ReadOnly> {
     pub(in crate::typed) fn open_read_only(
-        db: &ReadOnly<E>,
+        db: &ReadOnly,
         request: MapRequest<'_>,
-    ) -> Result<(Arc<MapContext>, Indexed<ReadOnly<E>>)> {
+    ) -> Result<(Arc<MapContext>, Indexed<ReadOnly>)> {
         let (context, rows) = request.types.open_read_only(db)?;
         let schema = request.indexes.expect("the builder is for an indexed map");
         let not_built = |spec: &IndexSpec| {
@@ -445,7 +430,7 @@ impl<E: Env> IndexSet<ReadOnly<E>> {
         let index = |(spec, id): (&IndexSpec, &u32)| spec.is_verified.then(|| (snapshot.keyspace_by_id(*id), *id));
         let indexes = schema.specs.iter().zip(&ids).map(index).collect();
         let reverse = snapshot.keyspace(&index_keyspace_name(rows.keyspace_id(), REVERSE_INDEX)).ok();
-        let verdict = schema.verify(db.env(), &IndexedRows { rows: snapshot, reverse, indexes })?;
+        let verdict = schema.verify(&IndexedRows { rows: snapshot, reverse, indexes })?;
         if let Some(at) = verdict.has_changed.iter().position(|has_changed| *has_changed) {
             return Err(not_built(&schema.specs[at]));
         }

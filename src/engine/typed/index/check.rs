@@ -2,7 +2,6 @@
 
 use super::entries::{IndexEntry, IndexSchema, IndexSet, contains, raw_key};
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::{Cursor, Keyspace, Snapshot};
 
 const PROBLEMS_MAX: usize = 100;
@@ -38,7 +37,7 @@ impl IndexSchema {
     }
 }
 
-impl<E: Env> IndexSet<Keyspace<E>> {
+impl IndexSet<Keyspace> {
     pub(crate) fn check(&self) -> Result<IndexReport> {
         let snapshot = self.rows.engine().snapshot();
         let mut report = IndexReport::default();
@@ -55,7 +54,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     /// Looks up the entries of every row, and returns how many it found in each index.
-    fn check_rows(&self, snapshot: &Snapshot<E>, report: &mut IndexReport) -> Result<Vec<u64>> {
+    fn check_rows(&self, snapshot: &Snapshot, report: &mut IndexReport) -> Result<Vec<u64>> {
         let mut matched = vec![0; self.keyspaces.len()];
         let mut rows = snapshot.of(&self.rows)?.iter().without_caching().into_cursor()?;
         rows.seek_to_first()?;
@@ -84,7 +83,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     /// Checks that a write to the row at `row` would find its `entries`.
     fn check_listed(
         &self,
-        snapshot: &Snapshot<E>,
+        snapshot: &Snapshot,
         row: &Cursor,
         entries: &[IndexEntry],
         report: &mut IndexReport,
@@ -103,7 +102,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         Ok(())
     }
 
-    fn find_stale_entries(&self, snapshot: &Snapshot<E>, at: usize, report: &mut IndexReport) -> Result<()> {
+    fn find_stale_entries(&self, snapshot: &Snapshot, at: usize, report: &mut IndexReport) -> Result<()> {
         let rows = snapshot.of(&self.rows)?;
         for entry in snapshot.of(&self.keyspaces[at])?.iter().without_caching() {
             let entry = entry?;

@@ -8,7 +8,6 @@
 use super::entries::{IndexSchema, IndexSet, raw_key};
 use super::map::Indexed;
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::cache::BlockCache;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Keyspace, ReadOnly, ScanWindow, Scoped, Snapshot, Transaction, Value};
@@ -104,9 +103,9 @@ impl<H> IndexSet<H> {
 }
 
 /// Reads at a snapshot, or at the latest commit if there is none.
-impl<E: Env> IndexSet<Keyspace<E>> {
+impl IndexSet<Keyspace> {
     #[inline(never)]
-    pub(crate) fn scan_at(&self, snapshot: Option<&Snapshot<E>>, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+    pub(crate) fn scan_at(&self, snapshot: Option<&Snapshot>, at: usize, bounds: Bounds) -> Result<IndexCursor> {
         let rows = self.or_latest(snapshot).of(&self.rows)?;
         self.rows.check_format_at(rows.seq())?;
         let entries = self.keyspaces[at].reader_at(Some(&rows))?.iter(bounds);
@@ -114,7 +113,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     #[inline(never)]
-    pub(crate) fn find_at(&self, snapshot: Option<&Snapshot<E>>, at: usize, key: &[u8]) -> Result<FoundRow> {
+    pub(crate) fn find_at(&self, snapshot: Option<&Snapshot>, at: usize, key: &[u8]) -> Result<FoundRow> {
         if !self.schema.specs[at].is_unique {
             return self.scan_at(snapshot, at, Bounds::from_prefix(key))?.first_row(key);
         }
@@ -125,7 +124,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     /// Like `find_at`, but returns `None` instead of doing any I/O.
-    pub(crate) fn find_cached(&self, snapshot: Option<&Snapshot<E>>, at: usize, key: &[u8]) -> Option<FoundRow> {
+    pub(crate) fn find_cached(&self, snapshot: Option<&Snapshot>, at: usize, key: &[u8]) -> Option<FoundRow> {
         let snapshot = self.schema.specs[at].is_unique.then(|| self.or_latest(snapshot))?;
         let rows = self.rows.reader_at(Some(&snapshot)).ok()?;
         let Some(row_key) = self.keyspaces[at].reader_at(Some(&snapshot)).ok()?.get_cached(key)? else {
@@ -134,12 +133,12 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         Some(rows.get_cached(&row_key)?.map(|value| (row_key, value)))
     }
 
-    fn or_latest<'a>(&self, snapshot: Option<&'a Snapshot<E>>) -> Cow<'a, Snapshot<E>> {
+    fn or_latest<'a>(&self, snapshot: Option<&'a Snapshot>) -> Cow<'a, Snapshot> {
         snapshot.map_or_else(|| Cow::Owned(self.rows.engine().snapshot()), Cow::Borrowed)
     }
 }
 
-impl<E: Env> RowLookup for Snapshot<E> {
+impl RowLookup for Snapshot {
     fn row(&mut self, key: &[u8]) -> Result<Option<Value>> {
         self.get(key)
     }
@@ -153,7 +152,7 @@ impl<E: Env> RowLookup for Snapshot<E> {
     }
 }
 
-impl<E: Env> RowLookup for ReadOnly<E> {
+impl RowLookup for ReadOnly {
     fn row(&mut self, key: &[u8]) -> Result<Option<Value>> {
         self.get(key)
     }
@@ -191,7 +190,7 @@ impl RowLookup for SeekingLookup {
     }
 }
 
-impl<E: Env> IndexSource for Indexed<Keyspace<E>> {
+impl IndexSource for Indexed<Keyspace> {
     fn schema(&self) -> &IndexSchema {
         &self.set.schema
     }
@@ -205,7 +204,7 @@ impl<E: Env> IndexSource for Indexed<Keyspace<E>> {
     }
 }
 
-impl<E: Env> IndexSource for Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>> {
+impl IndexSource for Indexed<Scoped<'_, &Snapshot>, Keyspace> {
     fn schema(&self) -> &IndexSchema {
         &self.set.schema
     }
@@ -219,7 +218,7 @@ impl<E: Env> IndexSource for Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>> {
     }
 }
 
-impl<E: Env> IndexSource for Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspace<E>> {
+impl IndexSource for Indexed<Scoped<'_, &mut Transaction>, Keyspace> {
     fn schema(&self) -> &IndexSchema {
         &self.set.schema
     }
@@ -243,7 +242,7 @@ impl<E: Env> IndexSource for Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspac
     }
 }
 
-impl<E: Env> IndexSource for Indexed<ReadOnly<E>> {
+impl IndexSource for Indexed<ReadOnly> {
     fn schema(&self) -> &IndexSchema {
         &self.set.schema
     }

@@ -1,7 +1,7 @@
 //! An index scan whose rows are not in memory waits for the device only a few times.
 
 use crate::log::test_env::TestEnv;
-use crate::lsm::{Compression, Durability, Engine, Options, TransactionOptions};
+use crate::lsm::{Compression, DB, Durability, Options, TransactionOptions};
 use crate::typed::{Index, IndexIter, MapDef};
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn value(rank: u64) -> String {
     rank.to_string() + &" ".repeat(3000)
 }
 
-fn open(env: &TestEnv, separated_value_bytes_min: Option<usize>) -> Engine<TestEnv> {
+fn open(env: &TestEnv, separated_value_bytes_min: Option<usize>) -> DB {
     let options = Options {
         durability: Durability::Buffered,
         compression: Compression::None,
@@ -27,7 +27,7 @@ fn open(env: &TestEnv, separated_value_bytes_min: Option<usize>) -> Engine<TestE
         separated_value_bytes_min,
         ..Options::default()
     };
-    Engine::open_in(env.clone(), Path::new("/db"), options).unwrap()
+    DB::open_in(env.env(), Path::new("/db"), options).unwrap()
 }
 
 #[test]

@@ -4,13 +4,12 @@ use super::{IndexFunction, TypedIndex};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::{IndexOrigin, Keyspace, Lifetime, Transaction};
-use crate::planted;
 use crate::typed::catalog::MapTypes;
 use crate::typed::record::MapRecord;
 use crate::typed::row_writer::RowState;
 use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_key, decode_value};
+use aidb_env::planted;
 use std::any::TypeId;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -182,16 +181,15 @@ pub(super) fn contains(sorted: &[IndexEntry], entry: &IndexEntry) -> bool {
     sorted.binary_search_by(|other| compare(other, entry)).is_ok()
 }
 
-impl<E: Env> IndexSet<Keyspace<E>> {
+impl IndexSet<Keyspace> {
     /// Updates the indexes for a change of the row `key` to `new`.
     pub(in crate::typed) fn replace_entries(
         &self,
-        transaction: &mut Transaction<E>,
+        transaction: &mut Transaction,
         key: &[u8],
         new: RowState<'_>,
     ) -> Result<()> {
         let reverse = self.reverse()?;
-        let env = self.rows.engine().env();
         let new_entries = new.map_or(Ok(Vec::new()), |(value, _)| self.schema.entries(key, value))?;
         let listed = self.encode_listed(key, &new_entries);
         let lifetime = new.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
@@ -216,15 +214,15 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         }
 
         for entry in old_entries.iter().filter(|entry| !contains(&new_entries, entry)) {
-            planted!(env, "index_keeps_old_entry" => continue);
+            planted!("index_keeps_old_entry" => continue);
             self.delete_entry(transaction, key, entry, old_lifetime != Lifetime::Forever)?;
         }
 
-        planted!(env, "index_keeps_old_expiry" => let old_lifetime = lifetime);
+        planted!("index_keeps_old_expiry" => let old_lifetime = lifetime);
         for entry in new_entries.iter().filter(|entry| lifetime != old_lifetime || !contains(&old_entries, entry)) {
             let keyspace = &self.keyspaces[entry.0];
             let is_unique = self.schema.specs[entry.0].is_unique;
-            planted!(env, "index_allows_duplicate" => let is_unique = false);
+            planted!("index_allows_duplicate" => let is_unique = false);
             if is_unique {
                 self.claim(transaction, reverse, key, entry)?;
             }
@@ -234,7 +232,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     /// Deletes the rows in `range` with their index entries. Only clearing the map takes constant time.
-    pub(in crate::typed) fn delete_range(&self, transaction: &mut Transaction<E>, range: &RowBounds) -> Result<()> {
+    pub(in crate::typed) fn delete_range(&self, transaction: &mut Transaction, range: &RowBounds) -> Result<()> {
         transaction.delete_rows(&self.rows, range)?;
         let reverse = self.reverse()?;
         if *range == (Bound::Unbounded, Bound::Unbounded) {
@@ -254,7 +252,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
 
     fn delete_entry(
         &self,
-        transaction: &mut Transaction<E>,
+        transaction: &mut Transaction,
         key: &[u8],
         (at, entry): &IndexEntry,
         expires: bool,
@@ -269,13 +267,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     /// Makes sure that no other row than `key` has the unique `entry`, or can get it back.
-    fn claim(
-        &self,
-        transaction: &mut Transaction<E>,
-        reverse: &Keyspace<E>,
-        key: &[u8],
-        entry: &IndexEntry,
-    ) -> Result<()> {
+    fn claim(&self, transaction: &mut Transaction, reverse: &Keyspace, key: &[u8], entry: &IndexEntry) -> Result<()> {
         let keyspace = &self.keyspaces[entry.0];
         match transaction.get_for_update_in(keyspace, &entry.1)? {
             Some(owner) if *owner != *key => return Err(self.schema.duplicate(entry.0, entry.1.as_ref(), &owner, key)),
@@ -297,12 +289,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     ///
     /// A crash can set the clock back, which revives whatever has expired since the last flush. A write that has taken
     /// the row for absent must therefore not leave any part of it behind.
-    fn delete_expired_entries(
-        &self,
-        transaction: &mut Transaction<E>,
-        reverse: &Keyspace<E>,
-        key: &[u8],
-    ) -> Result<bool> {
+    fn delete_expired_entries(&self, transaction: &mut Transaction, reverse: &Keyspace, key: &[u8]) -> Result<bool> {
         let Some(listed) = transaction.get_expired(reverse, key)? else { return Ok(false) };
         for entry in self.schema.decode_listed(&self.ids, key, &listed)? {
             self.delete_entry(transaction, key, &entry, true)?;

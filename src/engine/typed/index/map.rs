@@ -2,7 +2,6 @@
 
 use super::{IndexReport, IndexSet};
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Transaction, Value};
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain, RowWriter};
 use crate::typed::{MapRows, prefix_range, row_bounds};
@@ -15,7 +14,7 @@ use std::time::Duration;
 ///
 /// It has all the reads of [`MapView`], and `by` reads through an index. Batches and `ingest` are not
 /// available, and untyped writes to its keyspace are refused, because they would bypass the indexes.
-pub type IndexedMap<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Indexed<Keyspace<E>>>;
+pub type IndexedMap<K, V, C = Plain> = MapView<K, V, C, Indexed<Keyspace>>;
 
 /// The rows `S` of an indexed map, with handles `H` for its indexes. It allows no untyped writes, which would bypass
 /// the indexes.
@@ -25,7 +24,7 @@ pub struct Indexed<S, H = S> {
     pub(crate) set: Arc<IndexSet<H>>,
 }
 
-type ScopedMap<'a, K, V, C, S, E> = MapView<K, V, C, Indexed<Scoped<'a, S, E>, Keyspace<E>>>;
+type ScopedMap<'a, K, V, C, S> = MapView<K, V, C, Indexed<Scoped<'a, S>, Keyspace>>;
 
 impl<S: Sealed, H> Sealed for Indexed<S, H> {
     fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
@@ -57,8 +56,8 @@ impl<S: fmt::Debug, H> fmt::Debug for Indexed<S, H> {
     }
 }
 
-impl<E: Env> MapRows<E> for Indexed<Keyspace<E>> {
-    type Within<'a, S> = Indexed<Scoped<'a, S, E>, Keyspace<E>>;
+impl MapRows for Indexed<Keyspace> {
+    type Within<'a, S> = Indexed<Scoped<'a, S>, Keyspace>;
 
     fn within<S>(&self, scope: S) -> Self::Within<'_, S> {
         Indexed { rows: self.rows.within(scope), set: Arc::clone(&self.set) }
@@ -66,9 +65,9 @@ impl<E: Env> MapRows<E> for Indexed<Keyspace<E>> {
 }
 
 /// # Direct writes to an indexed map
-/// Each write is a [transaction](crate::Engine::try_transact). It fails with [`Duplicate`](crate::ErrorKind::Duplicate)
+/// Each write is a [transaction](crate::DB::try_transact). It fails with [`Duplicate`](crate::ErrorKind::Duplicate)
 /// if another row has one of its unique keys.
-impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
+impl<K: Key, V, C: Codec<V>> IndexedMap<K, V, C> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
         self.writer().put(&KeyWriter::of(key), &self.context.encode(value)?, Lifetime::Forever)
@@ -135,14 +134,14 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         self.raw.set.check()
     }
 
-    fn writer(&self) -> RowWriter<'_, E> {
+    fn writer(&self) -> RowWriter<'_> {
         RowWriter { context: &self.context, transaction: None, rows: &self.raw.rows, indexes: Some(&self.raw.set) }
     }
 }
 
 /// # An indexed map in a transaction
 /// Uniqueness is checked at each write. One that fails leaves the transaction's other writes as they were.
-impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>, E> {
+impl<K: Key, V, C: Codec<V>> ScopedMap<'_, K, V, C, &mut Transaction> {
     /// Returns the value of `key`, which a pessimistic transaction locks; see [`Transaction::get_for_update`].
     pub fn get_for_update(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
         let key = KeyWriter::of(key);
@@ -203,7 +202,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         self.writer().delete_range(&row_bounds(prefix_range(prefix)))
     }
 
-    fn writer(&mut self) -> RowWriter<'_, E> {
+    fn writer(&mut self) -> RowWriter<'_> {
         let Indexed { rows, set } = &mut self.raw;
         RowWriter { context: &self.context, transaction: Some(rows.scope), rows: rows.keyspace, indexes: Some(set) }
     }

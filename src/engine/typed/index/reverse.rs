@@ -13,7 +13,6 @@ use super::entries::{IndexEntry, IndexSchema, IndexSet, IndexSpec, compare, raw_
 use crate::base::coding::{Decoder, put_slice, put_varint};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::Keyspace;
 
 /// Appends `entry`, which is the key that the row `row` has in the index with the keyspace `id`.
@@ -32,9 +31,9 @@ pub(super) fn missing_error(map: &str, cause: &Error) -> Error {
     Error::new(cause.kind().clone(), message)
 }
 
-impl<E: Env> IndexSet<Keyspace<E>> {
+impl IndexSet<Keyspace> {
     #[inline]
-    pub(super) fn reverse(&self) -> Result<&Keyspace<E>> {
+    pub(super) fn reverse(&self) -> Result<&Keyspace> {
         self.reverse.as_ref().map_err(Error::clone)
     }
 

@@ -11,11 +11,10 @@ use super::entries::{IndexEntry, IndexSchema, compare};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::base::panics::catch_panic;
-use crate::env::Env;
-use crate::lsm::{Cursor, Engine, Readable};
-use crate::planted;
+use crate::lsm::{Cursor, DB, Readable};
 use crate::typed::MapContext;
 use crate::typed::survey::visit_readable;
+use aidb_env::planted;
 
 /// Stands for unknown code, and matches nothing.
 pub(super) const NO_STAMP: u64 = 0;
@@ -39,7 +38,7 @@ pub(super) struct Verdict {
 impl IndexSchema {
     /// Returns the stamp for this build's functions on the index keyspaces `ids`. Earlier releases write without
     /// updating the stamp, so it also depends on the last commit that may be theirs.
-    pub(super) fn stamp<E: Env>(&self, db: &Engine<E>, ids: &[u32]) -> u64 {
+    pub(super) fn stamp(&self, db: &DB, ids: &[u32]) -> u64 {
         let code = self.code_id.get_or_init(|| {
             let functions = Vec::from_iter(self.specs.iter().map(|spec| spec.source.function));
             db.env().code_id(&functions).map(|code| scatter(code ^ db.inherited_seq().0))
@@ -50,7 +49,7 @@ impl IndexSchema {
         code.map_or(NO_STAMP, |code| ids.iter().zip(self.specs.iter().map(|spec| spec.is_verified)).fold(code, add))
     }
 
-    pub(super) fn verify(&self, env: &impl Env, map: &IndexedRows<impl Readable>) -> Result<Verdict> {
+    pub(super) fn verify(&self, map: &IndexedRows<impl Readable>) -> Result<Verdict> {
         let mut has_changed = vec![false; self.specs.len()];
         if map.indexes.iter().all(Option::is_none) {
             return Ok(Verdict { has_changed, is_complete: true });
@@ -63,7 +62,7 @@ impl IndexSchema {
         let mut rows = 0;
         let is_complete = visit_readable(&map.rows, &mut |key, value| {
             rows += 1;
-            planted!(env, "index_verifies_first_rows" => if rows > 2 { return Ok(()) });
+            planted!("index_verifies_first_rows" => if rows > 2 { return Ok(()) });
             // A row that does not decode keeps its entries, and fails the reads that reach it.
             let Ok(Ok(mut computed)) = catch_panic("an index function", || self.entries_in(&lenient, key, value))
             else {

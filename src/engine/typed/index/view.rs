@@ -3,7 +3,6 @@
 use super::cursor::{IndexCursor, IndexSource};
 use super::{Index, IndexIter, IndexSpec, Indexed};
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{DbIterator, Keyspace, ReadOnly, Scoped, Snapshot, Transaction};
 use crate::typed::view::Types;
@@ -28,7 +27,7 @@ pub struct IndexView<'a, I, K, V, C = Plain> {
 
 macro_rules! index_sources {
     ($($source:ty),*) => {$(
-        impl<K, V, C, E: Env> MapView<K, V, C, $source> {
+        impl<K, V, C> MapView<K, V, C, $source> {
             /// Returns a view that finds rows by the keys of `index`.
             pub fn by<I: Key>(&self, index: Index<V, I>) -> IndexView<'_, I, K, V, C> {
                 IndexView::new(&self.raw, &self.context, &index.spec())
@@ -43,10 +42,10 @@ macro_rules! index_sources {
 }
 
 index_sources!(
-    Indexed<Keyspace<E>>,
-    Indexed<ReadOnly<E>>,
-    Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>>,
-    Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspace<E>>
+    Indexed<Keyspace>,
+    Indexed<ReadOnly>,
+    Indexed<Scoped<'_, &Snapshot>, Keyspace>,
+    Indexed<Scoped<'_, &mut Transaction>, Keyspace>
 );
 
 impl<'a, I, K, V, C> IndexView<'a, I, K, V, C> {

@@ -8,24 +8,19 @@ use super::{LockedMaps, MapSwitch};
 use crate::base::Result;
 use crate::base::panics::catch_panic;
 use crate::base::sort::SharedSort;
-use crate::env::Env;
-use crate::lsm::{Engine, OnDuplicate};
-use crate::planted;
+use crate::lsm::{DB, OnDuplicate};
 use crate::typed::KeyWriter;
 use crate::typed::catalog::NewRecords;
 use crate::typed::index::IndexBuilder;
 use crate::typed::open::LockedMap;
 use crate::typed::record::{self, MapRecord};
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::cell::RefCell;
 use std::ops::Bound;
 
 /// Builds and switches all maps whose plans change them.
-#[inline(never)]
-pub(super) fn upgrade<'a, E: Env>(
-    graph: &StepGraph<'a>,
-    mut maps: LockedMaps<'a, E>,
-    plan: UpgradePlan<'a, E>,
-) -> Result<()> {
+pub(super) fn upgrade<'a>(graph: &StepGraph<'a>, mut maps: LockedMaps<'a>, plan: UpgradePlan<'a>) -> Result<()> {
     let db = plan.db;
     if let ([Some(map)], [MapPlan { declaration, rows: RowPlan::Keep { new_records, .. }, .. }]) =
         (&mut maps[..], &plan.maps[..])
@@ -59,17 +54,17 @@ pub(super) fn upgrade<'a, E: Env>(
     for fence in maps.iter_mut().flatten().filter_map(|map| map.fence.as_mut()) {
         fence.set_changed_at(seq);
     }
-    db.env().reached("map.upgraded");
+    hooks::reached("map.upgraded");
     Ok(())
 }
 
 /// Writes the new keyspaces of the maps whose rows change.
-fn rebuild_maps<'a, E: Env>(
-    db: &'a Engine<E>,
+fn rebuild_maps<'a>(
+    db: &'a DB,
     graph: &StepGraph<'a>,
-    maps: &LockedMaps<'a, E>,
-    plan: &UpgradePlan<'a, E>,
-) -> Result<MapSwitch<'a, E>> {
+    maps: &LockedMaps<'a>,
+    plan: &UpgradePlan<'a>,
+) -> Result<MapSwitch<'a>> {
     // Steps that can read other maps go first, so that what they read has seldom been streamed already.
     let mut rebuilt = Vec::from_iter((0..plan.maps.len()).filter(|at| matches!(plan.maps[*at].rows, RowPlan::Rebuild)));
     let may_read = |at: usize| plan.edges.iter().any(|edge| edge.owner == at && edge.step.kind != StepKind::Values);
@@ -86,24 +81,24 @@ fn rebuild_maps<'a, E: Env>(
             if built.is_err() {
                 break;
             }
-            planted!(db.env(), "map_upgrade_commits_each_map" => if Some(at) != rebuilt.last() {
+            planted!("map_upgrade_commits_each_map" => if Some(at) != rebuilt.last() {
                 std::mem::replace(&mut switch, MapSwitch::new(db)).commit()?;
             });
         }
-        planted!(db.env(), "map_step_reads_other_run" => flow.must_restart.set(false));
+        planted!("map_step_reads_other_run" => flow.must_restart.set(false));
         if !flow.must_restart.get() {
             return built.map(|()| switch);
         }
-        db.env().reached("map.upgrade_restarted");
+        hooks::reached("map.upgrade_restarted");
     }
 }
 
-fn rebuild_map<'a, E: Env>(
-    switch: &mut MapSwitch<'a, E>,
-    flow: &RowFlow<'_, 'a, E>,
+fn rebuild_map<'a>(
+    switch: &mut MapSwitch<'a>,
+    flow: &RowFlow<'_, 'a>,
     at: usize,
-    old: Option<&LockedMap<'a, E>>,
-    plan: &MapPlan<'a, E>,
+    old: Option<&LockedMap<'a>>,
+    plan: &MapPlan<'a>,
 ) -> Result<()> {
     let types = &plan.declaration.types;
     let (name, version) = node(types);
@@ -131,10 +126,10 @@ fn rebuild_map<'a, E: Env>(
 }
 
 /// Changes the indexes of a map whose rows stay where they are.
-fn index_rows<'a, E: Env>(
-    switch: &mut MapSwitch<'a, E>,
-    map: &LockedMap<'a, E>,
-    plan: &MapPlan<'a, E>,
+fn index_rows<'a>(
+    switch: &mut MapSwitch<'a>,
+    map: &LockedMap<'a>,
+    plan: &MapPlan<'a>,
     new_records: &NewRecords,
 ) -> Result<()> {
     let declaration = plan.declaration;

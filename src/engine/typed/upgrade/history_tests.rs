@@ -3,7 +3,7 @@
 use super::tests::{PART, PRICES, PRICES_V1, RENAMED, STOCK_V1, filled, unchanged};
 use crate::log::test_env::TestEnv;
 use crate::typed::migrate_tests::assert_fails;
-use crate::{DB, Engine, ErrorKind, Index, MapDef, Options, Result};
+use crate::{DB, ErrorKind, Index, MapDef, Options, Result};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -89,9 +89,9 @@ fn a_step_cannot_read_its_own_result_or_with_other_types() {
 
 #[test]
 fn all_steps_see_one_moment() {
-    let env = TestEnv::below();
+    let env = TestEnv::default();
     env.set_wall(1 << 50);
-    let db = Engine::open_in(env.clone(), Path::new("db"), Options::default()).unwrap();
+    let db = DB::open_in(env.env(), Path::new("db"), Options::default()).unwrap();
     for map in [PRICES_V1, STOCK_V1, PART] {
         db.map(map).unwrap().put(&1, &1).unwrap();
         db.map(map).unwrap().put_with_ttl(&2, &2, HOUR).unwrap();

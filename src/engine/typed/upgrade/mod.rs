@@ -36,8 +36,7 @@ pub(super) use switch::MapSwitch;
 
 use super::open::{LockedMap, MapRequest, OpenedMap};
 use crate::base::{Error, ErrorKind, Result, logging};
-use crate::env::Env;
-use crate::lsm::{Engine, Keyspace, KeyspaceOptions};
+use crate::lsm::{DB, Keyspace, KeyspaceOptions};
 use graph::{MapVersion, StepGraph};
 use plan::{Planner, UpgradePlan};
 
@@ -55,10 +54,10 @@ pub(super) enum EarlierPass {
 }
 
 /// The maps that a call involves. The declared ones come first, and those that do not exist are `None`.
-type LockedMaps<'a, E> = Vec<Option<LockedMap<'a, E>>>;
+type LockedMaps<'a> = Vec<Option<LockedMap<'a>>>;
 
 /// Opens the declared maps, after upgrading them together if necessary.
-pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapRequest<'_>]) -> Result<Vec<OpenedMap<E>>> {
+pub(super) fn open_all(db: &DB, declarations: &[MapRequest<'_>]) -> Result<Vec<OpenedMap>> {
     for declaration in declarations {
         declaration.validate()?;
     }
@@ -102,15 +101,10 @@ fn leaves_reads_possible(error: &Error) -> bool {
     error.damaged_file().is_some() || matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::InvalidArgument)
 }
 
-type UsePlan<'f, E, T> = &'f mut dyn for<'a> FnMut(&StepGraph<'a>, LockedMaps<'a, E>, UpgradePlan<'a, E>) -> Result<T>;
+type UsePlan<'f, T> = &'f mut dyn for<'a> FnMut(&StepGraph<'a>, LockedMaps<'a>, UpgradePlan<'a>) -> Result<T>;
 
 /// Locks the declared maps and those that their steps start from, and calls `body` with the plan for them.
-fn with_plan<E: Env, T>(
-    db: &Engine<E>,
-    declarations: &[MapRequest<'_>],
-    earlier: &EarlierPass,
-    body: UsePlan<'_, E, T>,
-) -> Result<T> {
+fn with_plan<T>(db: &DB, declarations: &[MapRequest<'_>], earlier: &EarlierPass, body: UsePlan<'_, T>) -> Result<T> {
     let graph = &StepGraph::new(declarations)?;
     let mut involved = Vec::from_iter(declarations.iter().map(|declaration| &declaration.types));
     for edge in &graph.edges {
@@ -138,7 +132,7 @@ fn with_plan<E: Env, T>(
     }
 
     let locked = keyspaces.iter().zip(&involved).map(|(rows, types)| Some(LockedMap::new(db, rows.as_ref()?, types)));
-    let mut maps = locked.map(Option::transpose).collect::<Result<LockedMaps<'_, E>>>()?;
+    let mut maps = locked.map(Option::transpose).collect::<Result<LockedMaps<'_>>>()?;
     let plan = Planner { db, graph, names: &involved, maps: &mut maps, earlier }.plan()?;
     body(graph, maps, plan)
 }

@@ -3,7 +3,6 @@
 use super::graph::node;
 use super::rows::RowFlow;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, DbIterator, Readable, Sealed, Snapshot, Value};
 use crate::typed::MapContext;
@@ -36,13 +35,13 @@ trait RawRows {
     fn range(&self, bounds: Bounds) -> DbIterator;
 }
 
-struct SnapshotRows<E: Env> {
-    snapshot: Snapshot<E>,
+struct SnapshotRows {
+    snapshot: Snapshot,
     /// If false, the map is missing and the snapshot is that of another keyspace.
     exists: bool,
 }
 
-impl<E: Env> RawRows for SnapshotRows<E> {
+impl RawRows for SnapshotRows {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         if self.exists { self.snapshot.get(key) } else { Ok(None) }
     }
@@ -86,8 +85,8 @@ impl fmt::Debug for OldRows {
     }
 }
 
-impl<E: Env> RowFlow<'_, '_, E> {
-    fn old_rows(&self, types: &MapTypes) -> Result<SnapshotRows<E>> {
+impl RowFlow<'_, '_> {
+    fn old_rows(&self, types: &MapTypes) -> Result<SnapshotRows> {
         types.validate()?;
         if let Some(edge) = self.edges.iter().find(|edge| edge.to() == node(types)) {
             let keys = &self.graph.key_readers(edge.to())[0].keys;
@@ -145,7 +144,7 @@ fn unavailable(types: &MapTypes, stored: u32) -> Error {
     Error::new(ErrorKind::VersionMismatch { stored, declared }, message)
 }
 
-impl<E: Env> OldMaps for RowFlow<'_, '_, E> {
+impl OldMaps for RowFlow<'_, '_> {
     fn open(&self, (name, settings, types_id): DefinitionId<&str>, types: &dyn Fn() -> MapTypes) -> Result<OldMap> {
         let is_wanted = |known: &DefinitionId<String>| (&*known.0, known.1, known.2) == (name, settings, types_id);
         if let Some((_, map)) = self.opened.borrow().iter().find(|(known, _)| is_wanted(known)) {

@@ -10,19 +10,18 @@ use super::graph::{Edge, MapVersion, StepGraph, node};
 use super::steps::StepKind;
 use super::{EarlierPass, LockedMaps};
 use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::lsm::{Engine, Keyspace};
+use crate::lsm::{DB, Keyspace};
 use crate::typed::catalog::{MapTypes, NewRecords, check_formats};
 use crate::typed::index::{IndexPlan, check_no_filter};
 use crate::typed::open::{LockedMap, MapRequest, OpenedMap};
 use crate::typed::record::{self, MapPhase, MapRecord};
 use std::ops::Bound;
 
-pub(super) struct UpgradePlan<'a, E: Env> {
-    pub(super) db: &'a Engine<E>,
+pub(super) struct UpgradePlan<'a> {
+    pub(super) db: &'a DB,
     /// One for each declared map.
-    pub(super) maps: Vec<MapPlan<'a, E>>,
-    pub(super) sources: Vec<StoredRows<'a, E>>,
+    pub(super) maps: Vec<MapPlan<'a>>,
+    pub(super) sources: Vec<StoredRows<'a>>,
     /// The steps that run, in the order of their starts.
     pub(super) edges: Vec<Edge<'a>>,
     /// The undeclared names whose rows move, with their markers. That includes names that this database has never had,
@@ -31,10 +30,10 @@ pub(super) struct UpgradePlan<'a, E: Env> {
 }
 
 /// What has to happen to one declared map.
-pub(super) struct MapPlan<'a, E: Env> {
+pub(super) struct MapPlan<'a> {
     pub(super) declaration: &'a MapRequest<'a>,
     pub(super) rows: RowPlan,
-    pub(super) indexes: IndexPlan<E>,
+    pub(super) indexes: IndexPlan,
 }
 
 pub(super) enum RowPlan {
@@ -45,35 +44,35 @@ pub(super) enum RowPlan {
 }
 
 /// The rows that are stored at one definition.
-pub(super) struct StoredRows<'a, E: Env> {
+pub(super) struct StoredRows<'a> {
     pub(super) at: MapVersion<'a>,
     /// The position of their map among the locked ones.
     map: usize,
-    pub(super) keyspace: Keyspace<E>,
+    pub(super) keyspace: Keyspace,
     pub(super) bounds: (Bound<Vec<u8>>, Bound<Vec<u8>>),
     codec: String,
     /// True if steps have yet to add the other rows at this definition.
     is_partial: bool,
 }
 
-impl<E: Env> StoredRows<'_, E> {
+impl StoredRows<'_> {
     fn is_empty(&self) -> Result<bool> {
         Ok(self.keyspace.range(self.bounds.clone()).keys().next().transpose()?.is_none())
     }
 }
 
-impl<E: Env> UpgradePlan<'_, E> {
+impl UpgradePlan<'_> {
     pub(super) fn has_changes(&self) -> bool {
         !self.moved.is_empty() || self.maps.iter().any(MapPlan::changes_map)
     }
 
     pub(super) fn only_adds_reverse_indexes(&self) -> bool {
-        let only_adds = |plan: &MapPlan<'_, E>| plan.keeps_rows() && plan.indexes.only_adds_reverse_index();
+        let only_adds = |plan: &MapPlan<'_>| plan.keeps_rows() && plan.indexes.only_adds_reverse_index();
         self.moved.is_empty() && self.maps.iter().all(|plan| !plan.changes_map() || only_adds(plan))
     }
 }
 
-impl<E: Env> MapPlan<'_, E> {
+impl MapPlan<'_> {
     fn keeps_rows(&self) -> bool {
         matches!(self.rows, RowPlan::Keep { is_recorded: true, .. })
     }
@@ -83,7 +82,7 @@ impl<E: Env> MapPlan<'_, E> {
     }
 
     /// Opens a map that needs no change.
-    pub(super) fn open(self, mut map: LockedMap<'_, E>, earlier: &EarlierPass) -> Result<OpenedMap<E>> {
+    pub(super) fn open(self, mut map: LockedMap<'_>, earlier: &EarlierPass) -> Result<OpenedMap> {
         let indexes = map.open_indexes(self.declaration, earlier)?;
         if let RowPlan::Keep { mut new_records, .. } = self.rows {
             new_records.extend(indexes.as_ref().map(|indexes| map.new_stamp(indexes)).transpose()?.flatten());
@@ -93,18 +92,18 @@ impl<E: Env> MapPlan<'_, E> {
     }
 }
 
-pub(super) struct Planner<'p, 'a, E: Env> {
-    pub(super) db: &'a Engine<E>,
+pub(super) struct Planner<'p, 'a> {
+    pub(super) db: &'a DB,
     pub(super) graph: &'p StepGraph<'a>,
     /// The names of the maps, whether they exist or not.
     pub(super) names: &'p [&'a MapTypes],
-    pub(super) maps: &'p mut LockedMaps<'a, E>,
+    pub(super) maps: &'p mut LockedMaps<'a>,
     pub(super) earlier: &'p EarlierPass,
 }
 
-impl<'a, E: Env> Planner<'_, 'a, E> {
+impl<'a> Planner<'_, 'a> {
     /// Any failure that can be foreseen happens here, before a map has changed.
-    pub(super) fn plan(&mut self) -> Result<UpgradePlan<'a, E>> {
+    pub(super) fn plan(&mut self) -> Result<UpgradePlan<'a>> {
         let mut sources = Vec::new();
         for at in 0..self.maps.len() {
             sources.extend(self.stored_rows(at)?);
@@ -125,14 +124,14 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
             if !has_steps && self.recorded(own.0).is_none() {
                 self.check_needs_no_source(at, &sources)?;
             }
-            let is_elsewhere = |source: &StoredRows<'_, E>| source.map == at && (source.at != own || source.is_partial);
+            let is_elsewhere = |source: &StoredRows<'_>| source.map == at && (source.at != own || source.is_partial);
             maps.push(self.plan_map(at, has_steps || sources.iter().any(is_elsewhere))?);
         }
 
         for edge in self.graph.edges.iter().filter(|edge| edge.is_move()) {
             let name = edge.from().0;
             // A skipped release may have used the name again.
-            let is_outdated = |map: &LockedMap<'a, E>| map.record.has_moved() && map.record.version < edge.from().1;
+            let is_outdated = |map: &LockedMap<'a>| map.record.has_moved() && map.record.version < edge.from().1;
             let is_unused = self.graph.position(name).is_none() && self.recorded(name).is_none_or(is_outdated);
             if is_unused && !maps[edge.owner].keeps_rows() && !is_listed(&moved, name) {
                 moved.push(self.marker(*edge, edge.step.from.new_record())?);
@@ -142,12 +141,12 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     }
 
     /// Returns the map `name` if its version is known.
-    fn recorded(&self, name: &str) -> Option<&LockedMap<'a, E>> {
+    fn recorded(&self, name: &str) -> Option<&LockedMap<'a>> {
         self.maps.iter().flatten().find(|map| map.types.name == name && map.has_version)
     }
 
     /// Returns the rows of the map `at`, unless no step concerns it.
-    fn stored_rows(&self, at: usize) -> Result<Vec<StoredRows<'a, E>>> {
+    fn stored_rows(&self, at: usize) -> Result<Vec<StoredRows<'a>>> {
         let Some(map) = &self.maps[at] else { return Ok(Vec::new()) };
         let (name, record) = (&*map.types.name, &map.record);
         let is_read = self.graph.edges.iter().any(|edge| edge.from().0 == name);
@@ -168,7 +167,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         };
         let after = |last: Option<Vec<u8>>| (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let own = |last, is_partial| rows(record.version, &record.codec, after(last), is_partial);
-        let progress = |map: &LockedMap<'_, E>| record::read_progress(&map.catalog, map.rows.name(), map.rows.id());
+        let progress = |map: &LockedMap<'_>| record::read_progress(&map.catalog, map.rows.name(), map.rows.id());
         let moves = |from: &str, to: &str| {
             self.graph.edges.iter().any(|edge| edge.is_move() && (edge.from().0, edge.to().0) == (from, to))
         };
@@ -199,7 +198,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     }
 
     /// Returns the steps that have rows to start from, and a result that is needed.
-    fn due_edges(&self, sources: &[StoredRows<'a, E>]) -> Result<Vec<Edge<'a>>> {
+    fn due_edges(&self, sources: &[StoredRows<'a>]) -> Result<Vec<Edge<'a>>> {
         let mut reached = Vec::from_iter(sources.iter().map(|source| source.at));
         let mut due: Vec<Edge<'a>> = Vec::new();
         let mut visited = 0;
@@ -259,7 +258,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     }
 
     /// Checks the types of the steps that read `source`.
-    fn check_readers(&self, source: &StoredRows<'a, E>, edges: &[Edge<'a>]) -> Result<()> {
+    fn check_readers(&self, source: &StoredRows<'a>, edges: &[Edge<'a>]) -> Result<()> {
         let map = self.maps[source.map].as_ref().expect("the map exists");
         let (name, version) = source.at;
         let readers = Vec::from_iter(edges.iter().filter(|edge| edge.from() == source.at).map(|edge| edge.step));
@@ -292,7 +291,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     /// Fails unless the rows of `source` and their indexes have a place to go. Returns the marker if its name does not.
     fn check_destination(
         &mut self,
-        source: &StoredRows<'a, E>,
+        source: &StoredRows<'a>,
         edges: &[Edge<'a>],
     ) -> Result<Option<(&'a str, MapRecord)>> {
         let (graph, name) = (self.graph, source.at.0);
@@ -331,7 +330,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
     }
 
     /// Fails if the new map `at` would start empty because its source has moved on.
-    fn check_needs_no_source(&self, at: usize, sources: &[StoredRows<'a, E>]) -> Result<()> {
+    fn check_needs_no_source(&self, at: usize, sources: &[StoredRows<'a>]) -> Result<()> {
         for edge in self.graph.edges.iter().filter(|edge| edge.owner == at && edge.from().0 != edge.to().0) {
             let Some(map) = self.recorded(edge.from().0) else { continue };
             if self.graph.reuses_name((edge.from().0, map.record.version), map.record.has_moved(), edge.from()) {
@@ -342,7 +341,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
             {
                 return map.record.check_ready(edge.from().0);
             }
-            let has_moved_on = |source: &&StoredRows<'a, E>| source.at.0 == edge.from().0 && edge.is_copy();
+            let has_moved_on = |source: &&StoredRows<'a>| source.at.0 == edge.from().0 && edge.is_copy();
             if let Some(source) = sources.iter().find(has_moved_on)
                 && !source.is_empty()?
             {
@@ -352,7 +351,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         Ok(())
     }
 
-    fn plan_map(&mut self, at: usize, has_new_rows: bool) -> Result<MapPlan<'a, E>> {
+    fn plan_map(&mut self, at: usize, has_new_rows: bool) -> Result<MapPlan<'a>> {
         let (graph, is_alone) = (self.graph, self.maps.len() == 1);
         let declaration = &graph.declarations[at];
         let rebuild = MapPlan { declaration, rows: RowPlan::Rebuild, indexes: IndexPlan::for_new_rows(declaration) };
@@ -408,7 +407,7 @@ fn any<'a>(edges: &[Edge<'a>], holds: impl Fn(Edge<'a>) -> Result<bool>) -> Resu
 }
 
 /// Returns true if any stored row reaches `at` through `edges`.
-fn has_rows<'a, E: Env>(at: MapVersion<'a>, edges: &[Edge<'a>], sources: &[StoredRows<'a, E>]) -> Result<bool> {
+fn has_rows<'a>(at: MapVersion<'a>, edges: &[Edge<'a>], sources: &[StoredRows<'a>]) -> Result<bool> {
     for source in sources.iter().filter(|source| source.at == at) {
         if !source.is_empty()? {
             return Ok(true);
@@ -424,7 +423,7 @@ fn occupied(source: &str, target: &str) -> Error {
     ))
 }
 
-impl<E: Env> LockedMap<'_, E> {
+impl LockedMap<'_> {
     fn check_has_no_rows_of_unknown_version(&self) -> Result<()> {
         if self.is_empty()? {
             return Ok(());

@@ -17,12 +17,12 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::panics::catch_panic;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result, while_dropping};
-use crate::env::Env;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
-use crate::lsm::{BulkLoad, DbIterator, Duplicate, Engine, Keyspace, Moment, OnDuplicate, scratch_name};
-use crate::planted;
+use crate::lsm::{BulkLoad, DB, DbIterator, Duplicate, Keyspace, Moment, OnDuplicate, scratch_name};
 use crate::typed::KeyWriter;
 use crate::typed::catalog::MapTypes;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::cell::{Cell, RefCell};
 
 /// A row on its way through the steps.
@@ -37,16 +37,16 @@ pub(super) struct Row<'r> {
 
 pub(super) type TakeRow<'t> = &'t mut dyn FnMut(Row<'_>) -> Result<()>;
 
-pub(super) struct RowFlow<'f, 'a, E: Env> {
-    pub(super) db: &'a Engine<E>,
+pub(super) struct RowFlow<'f, 'a> {
+    pub(super) db: &'a DB,
     pub(super) graph: &'f StepGraph<'a>,
-    sources: &'f [StoredRows<'a, E>],
+    sources: &'f [StoredRows<'a>],
     pub(super) edges: &'f [Edge<'a>],
-    pub(super) moment: &'f Moment<'a, E>,
+    pub(super) moment: &'f Moment<'a>,
     /// The definitions that steps have read, in this attempt or an earlier one.
     read: &'f RefCell<SortedSet<MapVersion<'a>>>,
     /// `None` while the rows are being saved.
-    saved: RefCell<SortedMap<MapVersion<'a>, Option<Scratch<E>>>>,
+    saved: RefCell<SortedMap<MapVersion<'a>, Option<Scratch>>>,
     streamed: RefCell<SortedSet<MapVersion<'a>>>,
     /// Set if a step has read rows that had already been streamed. The upgrade then starts over, and saves them first.
     pub(super) must_restart: Cell<bool>,
@@ -54,19 +54,19 @@ pub(super) struct RowFlow<'f, 'a, E: Env> {
 }
 
 /// A keyspace that is dropped with this. After a crash, the next open of the database drops it.
-struct Scratch<E: Env>(Keyspace<E>);
+struct Scratch(Keyspace);
 
-impl<E: Env> Drop for Scratch<E> {
+impl Drop for Scratch {
     fn drop(&mut self) {
         while_dropping(|| _ = self.0.engine().drop_keyspace(self.0.name()));
     }
 }
 
-impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
+impl<'f, 'a> RowFlow<'f, 'a> {
     pub(super) fn new(
         graph: &'f StepGraph<'a>,
-        (sources, edges): (&'f [StoredRows<'a, E>], &'f [Edge<'a>]),
-        moment: &'f Moment<'a, E>,
+        (sources, edges): (&'f [StoredRows<'a>], &'f [Edge<'a>]),
+        moment: &'f Moment<'a>,
         read: &'f RefCell<SortedSet<MapVersion<'a>>>,
     ) -> Self {
         RowFlow {
@@ -103,7 +103,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
     }
 
     /// Returns a keyspace with the rows that the steps make for the definition `at`, because another step reads them.
-    pub(super) fn save_for_reading(&self, at: MapVersion<'a>) -> Result<Keyspace<E>> {
+    pub(super) fn save_for_reading(&self, at: MapVersion<'a>) -> Result<Keyspace> {
         self.read.borrow_mut().insert(at);
         if self.streamed.borrow().contains(&at) {
             self.must_restart.set(true);
@@ -111,7 +111,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         self.save(at)
     }
 
-    fn save(&self, at: MapVersion<'a>) -> Result<Keyspace<E>> {
+    fn save(&self, at: MapVersion<'a>) -> Result<Keyspace> {
         match self.saved.borrow().get(&at) {
             Some(Some(scratch)) => return Ok(scratch.0.clone()),
             Some(None) => {
@@ -137,7 +137,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
         ((name, version), purpose): (MapVersion<'a>, &str),
         on_duplicate: OnDuplicate<'a>,
         produce: &mut dyn FnMut(TakeRow<'_>) -> Result<()>,
-    ) -> Result<Scratch<E>> {
+    ) -> Result<Scratch> {
         let name = scratch_name(hash64(format!("{purpose} {name}").as_bytes(), version.into()));
         let mut load = BulkLoad::of_maps(self.db);
         let target = load.create(&name, self.db.find_keyspace(&name).as_ref(), on_duplicate)?;
@@ -151,7 +151,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
             load.delete(target, &[])?;
         }
         load.commit()?;
-        self.db.env().reached("map.saved_step_output");
+        hooks::reached("map.saved_step_output");
         self.db.internal_keyspace(&name).map(Scratch)
     }
 
@@ -216,7 +216,7 @@ impl<'f, 'a, E: Env> RowFlow<'f, 'a, E> {
 
     fn scan(&self, at: MapVersion<'a>, rows: DbIterator, take: TakeRow<'_>) -> Result<()> {
         for_each_row(rows, &mut |row| {
-            planted!(self.db.env(), "map_job_drops_expiry" => let row = Row { expiry: None, ..row });
+            planted!("map_job_drops_expiry" => let row = Row { expiry: None, ..row });
             self.at_row(at, row.key, &mut || take(row))
         })
     }

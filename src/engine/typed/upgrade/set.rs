@@ -1,24 +1,23 @@
-//! [`Engine::upgrade`], and [`MapSet`]: the builders that it takes and the handles that it returns.
+//! [`DB::upgrade`], and [`MapSet`]: the builders that it takes and the handles that it returns.
 
 use crate::base::{Error, Result};
-use crate::env::Env;
-use crate::lsm::Engine;
+use crate::lsm::DB;
 use crate::typed::open::{MapRequest, OpenedMap};
 use crate::typed::{Codec, IndexedMap, Key, Map, MapBuilder};
 
-/// The maps of an [upgrade](Engine::upgrade) in the database `D`: a [`MapBuilder`], or a tuple or `Vec` of such sets.
+/// The maps of an [upgrade](DB::upgrade) in the database `D`: a [`MapBuilder`], or a tuple or `Vec` of such sets.
 ///
 /// A tuple has up to 12 elements, and can contain other tuples. This trait is sealed.
-pub trait MapSet<'a, D, E: Env> {
+pub trait MapSet<'a, D> {
     /// The handles of the maps, in the same arrangement.
     type Maps: 'static;
 
     /// Adds the maps to `requests`, and returns the function that takes them from the result in the same order.
     #[doc(hidden)]
-    fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, E, Self::Maps>;
+    fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, Self::Maps>;
 }
 
-pub(crate) type AssembleMaps<D, E, Maps> = Box<dyn FnOnce(&D, &mut OpenedMaps<E>) -> Maps + Send>;
+pub(crate) type AssembleMaps<D, Maps> = Box<dyn FnOnce(&D, &mut OpenedMaps) -> Maps + Send>;
 
 /// What an upgrade declares.
 #[derive(Default)]
@@ -29,7 +28,7 @@ pub struct MapRequests<'a> {
 }
 
 /// The maps that an upgrade has opened.
-pub struct OpenedMaps<E: Env>(std::vec::IntoIter<OpenedMap<E>>);
+pub struct OpenedMaps(std::vec::IntoIter<OpenedMap>);
 
 impl<'a> MapRequests<'a> {
     pub(crate) fn push(&mut self, request: MapRequest<'a>, is_same_database: bool) {
@@ -39,8 +38,7 @@ impl<'a> MapRequests<'a> {
         self.requests.push(request);
     }
 
-    #[inline(never)]
-    pub(crate) fn open<E: Env>(&self, db: &Engine<E>) -> Result<OpenedMaps<E>> {
+    pub(crate) fn open(&self, db: &DB) -> Result<OpenedMaps> {
         if let Some(name) = &self.foreign_map {
             return Err(Error::invalid_argument(format_args!(
                 "the builder of map {name:?} belongs to another database"
@@ -50,13 +48,13 @@ impl<'a> MapRequests<'a> {
     }
 }
 
-impl<E: Env> OpenedMaps<E> {
-    pub(crate) fn take(&mut self) -> OpenedMap<E> {
+impl OpenedMaps {
+    pub(crate) fn take(&mut self) -> OpenedMap {
         self.0.next().expect("every declared map was opened")
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Opens several maps, after migrating them and building their indexes **together**: whatever happens, either all
     /// of them are upgraded or none is. Call it on every start, because it changes nothing if they are up to date.
     ///
@@ -90,41 +88,37 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// The upgrade survives a power loss once this returns. After an earlier crash, the next open finds all the maps
     /// upgraded or all of them unchanged.
-    pub fn upgrade<'a, S: MapSet<'a, Self, E>>(&self, maps: S) -> Result<S::Maps> {
+    pub fn upgrade<'a, S: MapSet<'a, Self>>(&self, maps: S) -> Result<S::Maps> {
         let mut requests = MapRequests::default();
         let assemble = maps.declare(self, &mut requests);
         Ok(assemble(self, &mut requests.open(self)?))
     }
 }
 
-impl<'a, K: Key, V: 'static, C: Codec<V>, E: Env> MapSet<'a, Engine<E>, E>
-    for MapBuilder<'a, &Engine<E>, K, V, C, false>
-{
-    type Maps = Map<K, V, C, E>;
+impl<'a, K: Key, V: 'static, C: Codec<V>> MapSet<'a, DB> for MapBuilder<'a, &DB, K, V, C, false> {
+    type Maps = Map<K, V, C>;
 
-    fn declare(self, db: &Engine<E>, requests: &mut MapRequests<'a>) -> AssembleMaps<Engine<E>, E, Self::Maps> {
+    fn declare(self, db: &DB, requests: &mut MapRequests<'a>) -> AssembleMaps<DB, Self::Maps> {
         let (own_db, request) = self.into_request();
         requests.push(request, db.is_same(own_db));
         Box::new(|_, opened| opened.take().typed())
     }
 }
 
-impl<'a, K: Key, V: 'static, C: Codec<V>, E: Env> MapSet<'a, Engine<E>, E>
-    for MapBuilder<'a, &Engine<E>, K, V, C, true>
-{
-    type Maps = IndexedMap<K, V, C, E>;
+impl<'a, K: Key, V: 'static, C: Codec<V>> MapSet<'a, DB> for MapBuilder<'a, &DB, K, V, C, true> {
+    type Maps = IndexedMap<K, V, C>;
 
-    fn declare(self, db: &Engine<E>, requests: &mut MapRequests<'a>) -> AssembleMaps<Engine<E>, E, Self::Maps> {
+    fn declare(self, db: &DB, requests: &mut MapRequests<'a>) -> AssembleMaps<DB, Self::Maps> {
         let (own_db, request) = self.into_request();
         requests.push(request, db.is_same(own_db));
         Box::new(|_, opened| opened.take().indexed())
     }
 }
 
-impl<'a, D: 'static, E: Env, S: MapSet<'a, D, E>> MapSet<'a, D, E> for Vec<S> {
+impl<'a, D: 'static, S: MapSet<'a, D>> MapSet<'a, D> for Vec<S> {
     type Maps = Vec<S::Maps>;
 
-    fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, E, Self::Maps> {
+    fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, Self::Maps> {
         let parts = Vec::from_iter(self.into_iter().map(|set| set.declare(db, requests)));
         Box::new(|db, opened| parts.into_iter().map(|assemble| assemble(db, opened)).collect())
     }
@@ -138,10 +132,10 @@ macro_rules! tuple_sets {
         tuple_sets!($($set $part)*);
     };
     (@one $($set:ident $part:ident)+) => {
-        impl<'a, D: 'static, E: Env, $($set: MapSet<'a, D, E>),+> MapSet<'a, D, E> for ($($set,)+) {
+        impl<'a, D: 'static, $($set: MapSet<'a, D>),+> MapSet<'a, D> for ($($set,)+) {
             type Maps = ($($set::Maps,)+);
 
-            fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, E, Self::Maps> {
+            fn declare(self, db: &D, requests: &mut MapRequests<'a>) -> AssembleMaps<D, Self::Maps> {
                 let ($($part,)+) = self;
                 $(let $part = $part.declare(db, requests);)+
                 Box::new(|db, opened| ($($part(db, opened),)+))

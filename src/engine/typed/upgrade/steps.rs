@@ -83,7 +83,7 @@ impl<K: Key, V, C: Codec<V>> StepOutput<'_, K, V, C> {
     /// is empty. All steps read the database as it was at one moment, at which expiry is decided too.
     ///
     /// # Errors
-    /// Those of [`Engine::map`](crate::Engine::map), and those of the steps that have to run first.
+    /// Those of [`DB::map`](crate::DB::map), and those of the steps that have to run first.
     pub fn old<OldK: Key, OldV: 'static, OldC: Codec<OldV>>(
         &self,
         definition: MapDef<'_, OldK, OldV, OldC>,

@@ -2,20 +2,19 @@
 
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::Env;
-use crate::lsm::{BulkLoad, Engine, Keyspace, LoadTarget, OnDuplicate, replaced_name, version_keyspace_name};
+use crate::lsm::{BulkLoad, DB, Keyspace, LoadTarget, OnDuplicate, replaced_name, version_keyspace_name};
 use crate::typed::KeyWriter;
 use crate::typed::record::{self, MapRecord};
 
-pub(in crate::typed) struct MapSwitch<'a, E: Env> {
-    db: &'a Engine<E>,
-    pub(in crate::typed) load: BulkLoad<'a, E>,
+pub(in crate::typed) struct MapSwitch<'a> {
+    db: &'a DB,
+    pub(in crate::typed) load: BulkLoad<'a>,
     /// The last one for a key counts, and `None` deletes the record.
     records: Vec<(KeyWriter, Option<KeyWriter>)>,
 }
 
-impl<'a, E: Env> MapSwitch<'a, E> {
-    pub(in crate::typed) fn new(db: &'a Engine<E>) -> Self {
+impl<'a> MapSwitch<'a> {
+    pub(in crate::typed) fn new(db: &'a DB) -> Self {
         MapSwitch { db, load: BulkLoad::of_maps(db), records: Vec::new() }
     }
 
@@ -24,7 +23,7 @@ impl<'a, E: Env> MapSwitch<'a, E> {
         &mut self,
         name: &str,
         record: &MapRecord,
-        replaced: Option<&Keyspace<E>>,
+        replaced: Option<&Keyspace>,
         on_duplicate: OnDuplicate<'a>,
     ) -> Result<LoadTarget> {
         let target = self.load.create(name, replaced, on_duplicate)?;

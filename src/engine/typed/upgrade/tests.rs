@@ -3,7 +3,8 @@
 use crate::log::test_env::TestEnv;
 use crate::typed::migrate_tests::assert_fails;
 use crate::typed::{CodecError, StepOutput};
-use crate::{DB, Engine, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
+use crate::{DB, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
+use aidb_env::testing::plant;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -305,13 +306,13 @@ fn indexed_ranges_are_deleted_with_their_entries() {
 
 #[test]
 fn an_upgrade_that_never_takes_effect_fails() {
-    let env = TestEnv::below();
-    let db = Engine::open_in(env.clone(), Path::new("db"), Options::default()).unwrap();
+    let env = TestEnv::default();
+    let db = DB::open_in(env.env(), Path::new("db"), Options::default()).unwrap();
     let _pause = db.pause_compactions().unwrap();
     db.map(PART).unwrap().put(&1, &1).unwrap();
     db.flush().unwrap();
 
     // Reads of the catalog now return its oldest record.
-    env.plant("l0_newest_order_wrong");
+    plant("l0_newest_order_wrong");
     assert_fails(db.migrate(PART).with(BY_VALUE).open(), "still differ from their declarations");
 }

@@ -24,44 +24,39 @@ use crate::psync::{History, ReplicationId, Stream, StreamPosition, Turn};
 use aidb_engine::base::Result;
 use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::memory_pool::MemoryPool;
-use aidb_engine::env::Env;
-use aidb_engine::lsm::{Engine, WriteBatch};
+use aidb_engine::lsm::{DB, WriteBatch};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-impl<E: Env> Databases<E> {
+impl Databases {
     // --- key locks, watches and blocked clients ----------------------------------------------------------------------
 
     /// Acquires the locks in `plan` if all are free and have no waiters.
-    pub fn try_hold<'d>(&'d self, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
+    pub fn try_hold<'d>(&'d self, plan: &mut Plan) -> Option<KeyLocks<'d>> {
         self.locks.try_hold(plan)
     }
 
     /// Tries to add another request's locks to those of `plan` before the batch begins. On success, the batch may
     /// execute that request. Its keys are not included if `plan` later has to wait.
-    pub fn try_extend(&self, held: &mut KeyLocks<'_, E>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
+    pub fn try_extend(&self, held: &mut KeyLocks<'_>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
         held.try_extend(plan, spec, args)
     }
 
     /// Blocks until the locks of `plan` are acquired. Polls `keeps_waiting` ten times a second, and returns `None` if
     /// it is false.
-    pub fn hold_while<'d>(
-        &'d self,
-        plan: &mut Plan,
-        keeps_waiting: &mut dyn FnMut() -> bool,
-    ) -> Option<KeyLocks<'d, E>> {
+    pub fn hold_while<'d>(&'d self, plan: &mut Plan, keeps_waiting: &mut dyn FnMut() -> bool) -> Option<KeyLocks<'d>> {
         self.locks.hold_while(plan, keeps_waiting)
     }
 
     /// Returns a ticket for the locks of `plan`, and clears the plan.
-    pub fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
+    pub fn ticket(&self, plan: &mut Plan) -> Ticket {
         self.locks.ticket(plan)
     }
 
     /// Like [`try_hold`](Self::try_hold), for a task whose ticket is ready. The task has rebuilt `plan`, so this
     /// restores the locks that earlier attempts added.
-    pub fn redeem<'d>(&'d self, ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
+    pub fn redeem<'d>(&'d self, ticket: Ticket, plan: &mut Plan) -> Option<KeyLocks<'d>> {
         self.locks.redeem(ticket, plan)
     }
 
@@ -76,7 +71,7 @@ impl<E: Env> Databases<E> {
     }
 
     /// Removes a waiter from its queues. Returns false if it has been served: its reply has arrived, or will soon.
-    pub fn leave(&self, waiter: &Arc<BlockedClient<E>>) -> bool {
+    pub fn leave(&self, waiter: &Arc<BlockedClient>) -> bool {
         waiter.leave(self)
     }
 
@@ -327,7 +322,7 @@ impl<E: Env> Databases<E> {
     // --- the stream to replicas --------------------------------------------------------------------------------------
 
     /// Returns the stream of changes for replicas.
-    pub fn stream(&self) -> &Arc<Stream<E>> {
+    pub fn stream(&self) -> &Arc<Stream> {
         self.propagator.stream()
     }
 
@@ -413,7 +408,7 @@ impl<E: Env> Databases<E> {
     /// Writes the replication history and, if given, the position. Deletes both if `history` is `None`.
     pub(in crate::command) fn write_records(
         &self,
-        turn: &Turn<'_, E>,
+        turn: &Turn<'_>,
         history: Option<&History>,
         position: Option<StreamPosition>,
     ) -> Result<()> {
@@ -448,7 +443,7 @@ impl<E: Env> Databases<E> {
     // --- the command log ---------------------------------------------------------------------------------------------
 
     /// Returns the command log, if there is one.
-    pub fn command_log(&self) -> Option<Arc<CommandLog<E>>> {
+    pub fn command_log(&self) -> Option<Arc<CommandLog>> {
         self.propagator.log().get()
     }
 
@@ -461,7 +456,7 @@ impl<E: Env> Databases<E> {
     }
 
     /// Replaces the command log while no batch runs, so that the store and the log match.
-    pub fn change_log<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {
+    pub fn change_log<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog>>) -> R) -> R {
         self.propagator.log().change(&self.locks.lock_exclusive(), change)
     }
 
@@ -484,7 +479,7 @@ impl<E: Env> Databases<E> {
     pub fn freeze_with_log<R>(
         &self,
         now_ms: u64,
-        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
+        change: impl FnOnce(&mut Option<Arc<CommandLog>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
         self.propagator.freeze_with_log(self, now_ms, change)
     }
@@ -494,7 +489,7 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// Fails on a storage error, or if there is no stream.
-    pub fn copy_for_replica(&self) -> Result<ReplicaCopy<E>> {
+    pub fn copy_for_replica(&self) -> Result<ReplicaCopy> {
         self.propagator.copy_for_replica(self)
     }
 
@@ -502,7 +497,7 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// Fails on a storage error.
-    pub fn begin_loading(&self, context: Context) -> Result<Loading<'_, E>> {
+    pub fn begin_loading(&self, context: Context) -> Result<Loading<'_>> {
         Loading::begin(self, context)
     }
 
@@ -611,7 +606,7 @@ impl<E: Env> Databases<E> {
 
     /// Protects the compaction reserve of `engine` in all groups: commands that may add data are rejected once the disk
     /// is nearly full, and exports fail before it gets that far. Only the first call has an effect.
-    pub fn protect_reserve_of(&self, engine: &Engine<E>) {
+    pub fn protect_reserve_of(&self, engine: &DB) {
         self.refuse_growth_while(engine.nearly_full_flag());
         self.common.export_guard.get_or_init(|| engine.export_guard());
     }
@@ -660,7 +655,7 @@ impl<E: Env> Databases<E> {
     // --- the observer of the simulator -------------------------------------------------------------------------------
 
     /// Sets the observer. Only the first call has an effect.
-    pub fn set_observer(&self, observer: Observer<E>) {
+    pub fn set_observer(&self, observer: Observer) {
         self.observer.get_or_init(|| observer);
     }
 

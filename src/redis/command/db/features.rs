@@ -25,7 +25,7 @@ use crate::command::{Failure, Outcome};
 use aidb_engine::base::release::{Need, Release};
 use aidb_engine::base::{Error, ErrorKind, Result};
 use aidb_engine::lsm::gate::unless_full;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::sync::atomic::Ordering;
 
 /// The limit with which the simulator makes up a format of the current release.
@@ -84,7 +84,7 @@ impl Feature {
             return Err(Failure::Message(refusals::FEATURE_RULED_OUT.fill(&[&name, &release, &limit])));
         }
 
-        planted!(ctx.store, "gate_ignores_old_nodes" => return Ok(()));
+        planted!("gate_ignores_old_nodes" => return Ok(()));
         let refusal = match readers.peers {
             // The existing data already excludes older nodes.
             _ if readers.needed >= Some(release) => return Ok(()),
@@ -101,7 +101,7 @@ impl Feature {
     /// # Errors
     /// Fails if `compatible-with` or a cluster node's version disallows the feature, or on an I/O error.
     pub(in crate::command) fn require(self, ctx: &mut Ctx<'_>) -> Outcome {
-        if !Feature::KNOWN.contains(&self) && ctx.store.limit(FUTURE_FORMAT, 0) != 0 {
+        if !Feature::KNOWN.contains(&self) && hooks::limit(FUTURE_FORMAT, 0) != 0 {
             Feature::FUTURE.require(ctx)?;
         }
         self.admit(ctx)?;

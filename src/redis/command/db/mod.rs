@@ -145,9 +145,9 @@ use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::memory_pool::MemoryPool;
 use aidb_engine::base::release::Release;
 use aidb_engine::base::{ErrorKind, Result};
-use aidb_engine::env::{Env, Mutex, RwLock};
 use aidb_engine::lsm::WriteBatch;
 use aidb_engine::lsm::corruption::is_discardable;
+use aidb_env::{Mutex, RwLock, hooks};
 use std::any::Any;
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -161,7 +161,7 @@ pub struct ClusterTerm {
 }
 
 /// Returns whether a standalone server's engine contains keys or functions. An unreadable engine is assumed to.
-pub fn has_server_data<E: Env>(engine: &aidb_engine::ReadOnly<E>) -> bool {
+pub fn has_server_data(engine: &aidb_engine::ReadOnly) -> bool {
     let (first, end) = format::function_keys();
     engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
 }
@@ -186,28 +186,28 @@ impl Context {
 }
 
 /// Numbered databases over a store. Shared by reference between sessions.
-pub struct Databases<E: Env> {
+pub struct Databases {
     store: Arc<dyn Store>,
     upkeep_of: UpkeepOf,
     is_on_disk: bool,
     /// The hash slots that these databases own.
     slots: Range<u16>,
     /// A copy of the layout's database list, so that sizes can be read while holding other locks.
-    sizes: Mutex<E, Vec<Arc<Db>>>,
+    sizes: Mutex<Vec<Arc<Db>>>,
 
-    locks: LockManager<E>,
+    locks: LockManager,
     unsynced: UnsyncedKeys,
-    counts: Counts<E>,
-    ids: Ids<E>,
+    counts: Counts,
+    ids: Ids,
     due: NextExpiry,
     names: NameIndex,
-    companions: CollectionCache<E>,
-    evictor: Evictor<E>,
+    companions: CollectionCache,
+    evictor: Evictor,
     common: Arc<Common>,
-    following: Following<E>,
-    propagator: Propagator<E>,
-    leftovers: Leftovers<E>,
-    observer: OnceLock<Observer<E>>,
+    following: Following,
+    propagator: Propagator,
+    leftovers: Leftovers,
+    observer: OnceLock<Observer>,
 }
 
 /// State shared by all databases of a process.
@@ -440,7 +440,7 @@ fn only_reads(spec: &Spec) -> bool {
     spec.flags & (READONLY | BLOCKING) == READONLY && !spec.has_tag(CACHES_RESULT)
 }
 
-impl<E: Env> Databases<E> {
+impl Databases {
     /// Opens the databases. `upkeep_of` supplies each data type's housekeeping hooks.
     pub(super) fn open_with(
         upkeep_of: UpkeepOf,
@@ -448,7 +448,7 @@ impl<E: Env> Databases<E> {
         count: usize,
         common: Arc<Common>,
         slots: Range<u16>,
-    ) -> Result<Databases<E>> {
+    ) -> Result<Databases> {
         let StoredState { state, counts, names } = StoredState::read(&*store, count, upkeep_of)?;
         let has_copy_markers = has_copy_markers(&*store)?;
         let ids = Ids::open(store.clone())?;
@@ -458,8 +458,8 @@ impl<E: Env> Databases<E> {
         let table = LockTable::new(slots.len());
         let releases = Releases::new(slots.len());
         let counts = Counts::new(counts);
-        let sizes = Mutex::<E, _>::new(state.dbs.clone());
-        let layout = RwLock::<E, _>::new(state);
+        let sizes = Mutex::new(state.dbs.clone());
+        let layout = RwLock::new(state);
         let watchers = KeyWatchers::new(common.clone());
 
         Ok(Databases {
@@ -467,7 +467,7 @@ impl<E: Env> Databases<E> {
             is_on_disk: store.in_memory().is_none(),
             slots,
             sizes,
-            locks: LockManager::new(store.clone(), table, releases, layout, watchers),
+            locks: LockManager::new(table, releases, layout, watchers),
             unsynced: UnsyncedKeys::default(),
             counts,
             ids,
@@ -524,20 +524,14 @@ impl<E: Env> Databases<E> {
         Ok(())
     }
 
-    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on.
-    #[inline(always)]
-    pub(super) fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && self.store.planted(name)
-    }
-
     /// Acquires the locks of `plan` and starts a batch. Blocks while another batch holds one of them.
-    pub fn begin<'d>(&'d self, plan: &'d mut Plan, context: Context) -> Batch<'d, E> {
+    pub fn begin<'d>(&'d self, plan: &'d mut Plan, context: Context) -> Batch<'d> {
         let held = self.locks.lock(plan);
         self.begin_with(held, plan, context)
     }
 
     /// Starts a batch with the locks of `plan`, which must be unchanged since they were acquired.
-    pub fn begin_with<'d>(&'d self, held: KeyLocks<'d, E>, plan: &'d mut Plan, context: Context) -> Batch<'d, E> {
+    pub fn begin_with<'d>(&'d self, held: KeyLocks<'d>, plan: &'d mut Plan, context: Context) -> Batch<'d> {
         Batch::begin(self, held, plan, context)
     }
 
@@ -600,8 +594,8 @@ impl<E: Env> Databases<E> {
     }
 
     #[inline(always)]
-    fn observer(&self) -> Option<Observer<E>> {
-        if E::HAS_PLANTED_BUGS { self.observer.get().copied() } else { None }
+    fn observer(&self) -> Option<Observer> {
+        if hooks::ENABLED { self.observer.get().copied() } else { None }
     }
 
     /// Passes an event to the observer, if there is one.

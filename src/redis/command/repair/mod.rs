@@ -25,10 +25,10 @@ use crate::persistence::append_only::locate::{exists, list};
 use crate::psync::ReplicationId;
 use aidb_engine::base::key::SeqNum;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
 use aidb_engine::lsm::file_names::LOST_DIR;
 use aidb_engine::lsm::ops::repair::repair_dir;
-use aidb_engine::lsm::{Engine, Options, RepairOptions, RepairReport};
+use aidb_engine::lsm::{DB, Options, RepairOptions, RepairReport};
+use aidb_env::{Env, read_file, write_file_atomic};
 use losses::{Loss, Losses};
 use std::path::Path;
 use std::{fmt, io};
@@ -90,7 +90,7 @@ type OnFinding<'a> = &'a mut dyn FnMut(Finding<'_>) -> Result<()>;
 ///
 /// # Errors
 /// Any error from the engine or from `notify`. The repair must then be run again.
-pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, notify: OnFinding<'_>) -> Result<bool> {
+pub fn repair_directory(env: &Env, dir: &Path, options: RepairOptions, notify: OnFinding<'_>) -> Result<bool> {
     let journal = dir.join(JOURNAL);
     let mut losses = match read_file(env.disk(), &journal) {
         Ok(bytes) => format::decode(&bytes).unwrap_or_else(|| vec![Loss::UNKNOWN]),
@@ -125,7 +125,7 @@ pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, not
     }
 
     if belongs_to_server(env, dir, &options)? {
-        let store = EngineStore::new(Engine::open_in(env.clone(), dir, options)?);
+        let store = EngineStore::new(DB::open_in(env.clone(), dir, options)?);
         // This includes directories that an earlier release has repaired.
         if !losses.is_empty() || list(env.disk(), &dir.join(LOST_DIR))?.is_some() {
             features::stored_needs(&store, upkeep_of)?;
@@ -147,7 +147,7 @@ pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, not
 }
 
 /// Returns whether any key was deleted.
-fn repair_keys<E: Env>(env: &E, store: &EngineStore<E>, losses: &Losses, notify: OnFinding<'_>) -> Result<bool> {
+fn repair_keys(env: &Env, store: &EngineStore, losses: &Losses, notify: OnFinding<'_>) -> Result<bool> {
     let engine = store.engine();
     let layout = layout::restore(store, losses, notify)?;
     let survey = Evidence { store, losses, written_at: &|raw| engine.written_at(raw) }.survey(&layout, notify)?;
@@ -161,9 +161,9 @@ fn repair_keys<E: Env>(env: &E, store: &EngineStore<E>, losses: &Losses, notify:
     Ok(deletes_keys)
 }
 
-fn belongs_to_server<E: Env>(env: &E, dir: &Path, options: &Options) -> Result<bool> {
+fn belongs_to_server(env: &Env, dir: &Path, options: &Options) -> Result<bool> {
     let probe = || -> Result<bool> {
-        let engine = Engine::open_read_only_in(env.clone(), dir, options.clone())?;
+        let engine = DB::open_read_only_in(env.clone(), dir, options.clone())?;
         if engine.get(LAYOUT_KEY)?.is_some_and(|bytes| Layout::decode(&bytes).is_some()) {
             return Ok(true);
         }
@@ -196,7 +196,7 @@ pub fn repair_copy(store: &dyn Store) -> Result<()> {
 ///
 /// # Errors
 /// A repair was interrupted, so some keys may be incomplete, or an I/O error hides whether one was.
-pub fn check_repair_finished(env: &impl Env, dir: &Path) -> Result<()> {
+pub fn check_repair_finished(env: &Env, dir: &Path) -> Result<()> {
     if !exists(env.disk(), &dir.join(JOURNAL))? {
         return Ok(());
     }

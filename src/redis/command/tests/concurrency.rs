@@ -42,14 +42,14 @@ fn command(args: &[&[u8]]) -> (CommandFn, &'static registry::Spec) {
     find_command(args).or_else(|| TEST_COMMANDS.get(args[0]).map(|row| (row.run, &**row))).unwrap()
 }
 
-fn execute(batch: &mut Batch<'_, StdEnv>, args: &[&[u8]]) -> Executed {
+fn execute(batch: &mut Batch<'_>, args: &[&[u8]]) -> Executed {
     let (run, spec) = command(args);
     batch.execute(0, run, spec, args, &mut Encoder::default())
 }
 
 impl Session {
     /// Executes the request and returns its batch with the locks still held, or `None` if it would have to wait.
-    fn begin<'s>(&'s mut self, client: &'s Client) -> Option<Batch<'s, StdEnv>> {
+    fn begin<'s>(&'s mut self, client: &'s Client) -> Option<Batch<'s>> {
         let held = client.databases.try_hold(&mut self.plan)?;
         let mut batch = client.databases.begin_with(held, &mut self.plan, client.context);
         (execute(&mut batch, &self.args) != Executed::Stopped(Stopped::Locks)).then_some(batch)
@@ -60,7 +60,7 @@ fn try_run(client: &Client, request: &'static str) -> bool {
     session(request).begin(client).is_some_and(|batch| batch.commit().is_ok())
 }
 
-fn is_granted(ticket: &mut Ticket<StdEnv>) -> bool {
+fn is_granted(ticket: &mut Ticket) -> bool {
     Pin::new(ticket).poll(&mut task::Context::from_waker(Waker::noop())).is_ready()
 }
 
@@ -139,7 +139,7 @@ fn a_failed_script_expires_only_keys_that_had_expired_before_it() {
 
 #[test]
 fn an_undo_keeps_each_changed_value_once() {
-    for store in [MemoryStore::<StdEnv>::new(), MemoryStore::new().in_place()] {
+    for store in [MemoryStore::new(), MemoryStore::new().in_place()] {
         let mut client = Client::new(Arc::new(store));
         client.batch(&[words("SETRANGE whole 9000 x"), words("SETRANGE chunks 50000 x")]);
         client.databases.set_has_events(false);
@@ -157,7 +157,7 @@ fn an_undo_keeps_each_changed_value_once() {
 
 #[test]
 fn eviction_tolerates_locked_keys_and_oversized_values() {
-    let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new()));
+    let mut client = Client::new(Arc::new(MemoryStore::new()));
     client.run(&["SET", "k", &"x".repeat(90_000)]);
     let bytes = client.databases.counted_bytes();
     let policy = eviction::Policy { by: eviction::By::LastUse, volatile: false };

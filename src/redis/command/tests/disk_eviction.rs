@@ -3,8 +3,8 @@
 use super::*;
 use crate::command::db::{DiskEviction, EvictionHand};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
-use aidb_engine::env::{Disk, Env, read_file, write_file_atomic};
 use aidb_engine::lsm::Compression;
+use aidb_env::{Env, read_file, write_file_atomic};
 
 const KEYS: usize = 60;
 
@@ -21,7 +21,7 @@ fn each_policy_evicts_its_coldest_keys_from_disk() {
         "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-lfu volatile-random volatile-ttl".split(' ')
     {
         let options = Options { compression: Compression::None, ..Options::default() };
-        let engine = Engine::open_in(StdEnv, aidb_engine::env::new_dir_in_memory(), options).unwrap();
+        let engine = DB::open_in(Env::current(), aidb_env::new_dir_in_memory(), options).unwrap();
         let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
         let policy = Policy::find(name).unwrap();
         let settings = MaxMemory { policy, samples: 2, ..MaxMemory::default() };
@@ -54,10 +54,10 @@ fn each_policy_evicts_its_coldest_keys_from_disk() {
 const CORRUPT_DB_KEYS: u64 = 2000;
 
 /// Opens a database of expiring keys whose only table has a flipped bit at `percent` of its length.
-fn with_corrupt_block(dir: &tempfile::TempDir, percent: usize) -> (Client, Engine<StdEnv>) {
+fn with_corrupt_block(dir: &tempfile::TempDir, percent: usize) -> (Client, DB) {
     let open = || {
         let options = Options { compression: Compression::None, ..Options::default() };
-        let engine = Engine::open_in(StdEnv, dir.path(), options).unwrap();
+        let engine = DB::open_in(Env::current(), dir.path(), options).unwrap();
         (Client::new(Arc::new(EngineStore::new(engine.clone()))), engine)
     };
     let (mut client, engine) = open();
@@ -66,7 +66,8 @@ fn with_corrupt_block(dir: &tempfile::TempDir, percent: usize) -> (Client, Engin
     engine.force_compaction().unwrap();
     engine.close().unwrap();
 
-    let disk = StdEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let tables =
         disk.list(dir.path()).unwrap().into_iter().filter(|file| file.name.to_string_lossy().ends_with(".sst"));
     let path = dir.path().join(tables.max_by_key(|file| file.bytes).unwrap().name);

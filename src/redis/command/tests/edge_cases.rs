@@ -5,6 +5,7 @@ use crate::command::model::eviction::{By, Frequency, MaxMemory, Policy};
 use crate::command::testing::Counted;
 use crate::command::transfer::dump;
 use crate::psync::ReplicationId;
+use aidb_env::Env;
 
 #[test]
 fn emptying_a_large_collection_tolerates_duplicate_arguments() {
@@ -63,14 +64,14 @@ fn a_snapshot_preserves_key_access_metadata() {
         client.batch(&vec![words("GET k"); 10]);
         client.context.now_ms += 30_000;
         dump::save(
-            &StdEnv,
+            &Env::current(),
             &[client.databases.freeze(client.context.now_ms).unwrap()],
             &path,
             Default::default(),
             &mut |_| Ok(()),
         )
         .unwrap();
-        dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).unwrap();
+        dump::load(&Env::current(), &client.databases, &path, client.context, &mut |_, _| ()).unwrap();
         assert_eq!(client.run(&["OBJECT", subcommand, "k"]), expected);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests command memory use and cost in the presence of large values and many tombstones.
 
 use super::*;
+use aidb_env::Env;
 
 const FIELDS: usize = 300;
 
@@ -200,10 +201,10 @@ fn undo_data_counts_toward_the_memory_limit() {
 }
 
 /// Stores 4 MB of strings in tables, behind an empty block cache of `cache_bytes`.
-fn flushed_strings(dir: &tempfile::TempDir, cache_bytes: usize) -> (Client, Engine<StdEnv>) {
+fn flushed_strings(dir: &tempfile::TempDir, cache_bytes: usize) -> (Client, DB) {
     let options = Options { block_cache_bytes: cache_bytes, ..Options::default() };
     let open = || {
-        let engine = Engine::open_in(StdEnv, dir.path(), options.clone()).unwrap();
+        let engine = DB::open_in(Env::current(), dir.path(), options.clone()).unwrap();
         (Client::new(Arc::new(EngineStore::new(engine.clone()))), engine)
     };
 
@@ -234,7 +235,7 @@ fn a_long_scan_reads_each_block_once_and_caches_only_what_fits() {
 fn a_long_scan_limits_tombstones_in_memtables_and_tables() {
     const ADDED: usize = 20_000;
     let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap();
+    let engine = DB::open_in(Env::current(), dir.path(), Options::default()).unwrap();
     let _pause = engine.pause_compactions().unwrap();
     let client = &mut Client::new(Arc::new(EngineStore::new(engine.clone())));
     ask(client, &numbered("MSET kept v", ADDED, "name:# v"));

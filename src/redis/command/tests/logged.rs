@@ -8,6 +8,7 @@ use crate::command::transfer::append_only::BASE_MS;
 use crate::command::transfer::dump;
 use crate::persistence::append_only::load::TailPolicy;
 use crate::persistence::append_only::{CommandLog, Files, LogPaths, load_aof};
+use aidb_env::Env;
 
 fn paths(dir: &tempfile::TempDir) -> LogPaths {
     LogPaths {
@@ -22,12 +23,12 @@ pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
     let mut client = memory();
     let paths = paths(dir);
     client.context.now_ms = now_ms;
-    let files = Files::find(&StdEnv, &paths).expect("a manifest");
-    let mut replayer = Replayer::new(StdEnv, &client.databases, now_ms);
+    let files = Files::find(&Env::current(), &paths).expect("a manifest");
+    let mut replayer = Replayer::new(Env::current(), &client.databases, now_ms);
     let loaded = files
-        .load(&StdEnv, &paths, TailPolicy { allow_torn: false, corrupt_bytes_limit: None }, &mut replayer)
+        .load(&Env::current(), &paths, TailPolicy { allow_torn: false, corrupt_bytes_limit: None }, &mut replayer)
         .expect("the log is intact");
-    let log = CommandLog::open(StdEnv, paths, files, &loaded).expect("a free directory");
+    let log = CommandLog::open(Env::current(), paths, files, &loaded).expect("a free directory");
     client.databases.change_log(|current| *current = Some(Arc::new(log)));
     client
 }
@@ -100,9 +101,9 @@ pub(super) fn rewrite_log(client: &Client, has_snapshot: bool) {
     let frozen = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared));
     let (switched, snapshot) = frozen.expect("the test store does not fail");
     if has_snapshot {
-        dump::save_front(&StdEnv, &snapshot, &switched.base).expect("the disk is writable");
+        dump::save_front(&Env::current(), &snapshot, &switched.base).expect("the disk is writable");
     } else {
-        dump::save_commands(&StdEnv, &snapshot, &switched.base).expect("the disk is writable");
+        dump::save_commands(&Env::current(), &snapshot, &switched.base).expect("the disk is writable");
     }
     log.finish(switched, has_snapshot).expect("the disk is writable");
 }
@@ -181,7 +182,8 @@ fn nondeterministic_commands_are_logged_as_their_effects() {
     client.run(&["HGET", "h", "b"]);
     client.run(&["APPEND", "t", "2"]);
     drop(client);
-    let log = load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
+    let log = load_aof(&Env::current(), dir.path().join("appendonlydir/appendonly.aof.1.incr.aof"))
+        .expect("the log is intact");
     let expected = "SELECT 0;SADD s a;SREM s a;SET k 1 PXAT 15000;PEXPIREAT k 5007;DEL k;SET f 1;SET f 1.5 KEEPTTL;RPUSH l x;\
                     LPOP l;HSET h a 1 b 2;HPEXPIREAT h 5001 FIELDS 1 a;SET t 1 PXAT 5005;HDEL h a;\
                     MULTI;DEL t;APPEND t 2;EXEC";
@@ -202,8 +204,8 @@ fn copying_or_renaming_an_expired_key_is_not_logged() {
         client.run_all("GET draft");
         drop(client);
 
-        let log =
-            load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("the log is intact");
+        let log = load_aof(&Env::current(), dir.path().join("appendonlydir/appendonly.aof.1.incr.aof"))
+            .expect("the log is intact");
         let log: Vec<_> = log.iter().map(|command| command.join(" ")).collect();
         assert_eq!(log, ["SELECT 0", "SET draft new PXAT 5001", "DEL draft"], "{request}");
     }
@@ -218,8 +220,8 @@ fn a_reload_logs_expirations() {
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
     let snapshot = client.databases.freeze(client.context.now_ms).expect("the test store does not fail");
-    dump::save(&StdEnv, &[snapshot], &path, Default::default(), &mut |_| Ok(())).expect("the disk is writable");
-    dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("the file is intact");
+    dump::save(&Env::current(), &[snapshot], &path, Default::default(), &mut |_| Ok(())).expect("the disk is writable");
+    dump::load(&Env::current(), &client.databases, &path, client.context, &mut |_, _| ()).expect("the file is intact");
     client.run_all("APPEND k 2;HSETNX h a 2;HSETNX gone b 2");
     let now_ms = client.context.now_ms;
     client.databases.change_log(|log| *log = None);

@@ -8,6 +8,8 @@ use crate::command::transfer::dump;
 use crate::persistence::rdb::end_payload;
 use crate::persistence::rdb::module::{Field, ModuleId};
 use aidb_engine::Release;
+use aidb_env::Env;
+use aidb_env::testing::set_limits;
 
 mod migration;
 
@@ -216,7 +218,7 @@ fn a_batch_of_adds_is_not_refused_for_maxmemory() {
 
 #[test]
 fn in_place_adds_set_the_same_bits_as_madd() {
-    let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()));
+    let mut client = Client::new(Arc::new(MemoryStore::new().in_place()));
     client.expect("BF.RESERVE batch 0.01 5000 => +OK\nBF.RESERVE single 0.01 5000 => +OK");
     client.reply(&numbered("BF.MADD batch", 300, "#"));
     for item in 0..300 {
@@ -260,7 +262,7 @@ fn both_types_move_to_other_databases() {
     fill(&mut source);
     let snapshot = source.databases.freeze(START_MS).unwrap();
     let from = dump::Source::Databases(&snapshot);
-    dump::load_parts(&StdEnv, [&target.databases], from, target.context, &mut |_, _| ()).unwrap();
+    dump::load_parts(&Env::current(), [&target.databases], from, target.context, &mut |_, _| ()).unwrap();
     for key in [b"wide", b"long"] {
         let payload = target.reply_to(&[b"DUMP", key]).into_bulk();
         assert_eq!(flat(&target.reply_to(&[&b"RESTORE"[..], key, b"0", &payload, b"REPLACE"])), "+OK");
@@ -289,9 +291,9 @@ fn unsupported_encodings_are_named_in_the_error() {
 
 #[test]
 fn a_future_format_waits_for_all_nodes_and_for_compatible_with() {
+    set_limits(&[(crate::command::db::FUTURE_FORMAT, 1)]);
     let open = |common: &Arc<Common>| {
         let store = Arc::new(TestStore::default());
-        store.has_future_format.store(true, Ordering::Relaxed);
         Client { databases: Databases::open_part(store, 1, common.clone(), 0..16384).unwrap(), ..memory() }
     };
     let common = Arc::<Common>::default();

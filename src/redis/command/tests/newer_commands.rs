@@ -5,6 +5,7 @@ use super::logged::logged;
 use super::*;
 use crate::command::Replayer;
 use crate::persistence::append_only::{Replay, load_aof};
+use aidb_env::Env;
 
 /// Runs `setup` and then `request`. Returns the commands logged for `request`, omitting `MULTI` and `EXEC`.
 fn logged_as(setup: &str, request: &[&[u8]]) -> String {
@@ -13,7 +14,7 @@ fn logged_as(setup: &str, request: &[&[u8]]) -> String {
     client.run_all(&format!("{setup};SET mark 1"));
     client.batch(&[request.to_vec()]);
     drop(client);
-    let log = load_aof(&StdEnv, dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    let log = load_aof(&Env::current(), dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let log = log.iter().map(|command| command.join(" ")).skip_while(|command| command != "SET mark 1").skip(1);
     log.filter(|command| command != "MULTI" && command != "EXEC").collect::<Vec<_>>().join(";")
 }
@@ -78,7 +79,7 @@ fn idle_entries_are_claimed_before_new_ones() {
 
 /// Replays requests as if from a log, stopping at the first one that is rejected.
 fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
-    let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
+    let mut replayer = Replayer::new(Env::current(), &client.databases, START_MS);
     for request in requests.split(';') {
         replayer.command(&split(request))?;
     }
@@ -127,7 +128,7 @@ fn features_are_recorded_and_unknown_ones_rejected() {
     let mut writes = aidb_engine::WriteBatch::new();
     writes.put(b"\0featurematrices", "");
     store.write(&mut writes).unwrap();
-    let opened = Databases::<StdEnv>::open(store.clone(), 1).map(drop);
+    let opened = Databases::open(store.clone(), 1).map(drop);
     for result in [opened, crate::command::db::DatabaseSnapshot::of(store, 0).map(drop)] {
         assert!(result.unwrap_err().to_string().contains("lacks: matrices;"));
     }

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::command::db::WatchFlag;
+use aidb_env::Env;
 
 fn add(command: &str, count: usize) -> Vec<Vec<u8>> {
     words(&numbered(command, count, if command == "ZADD k" { "# m#" } else { "m#" }))
@@ -25,8 +26,8 @@ fn assert_detects(bug: &'static str, scenario: impl Fn(&mut Client, &TestStore) 
 #[cfg(debug_assertions)]
 fn assert_detects_in_memory(bug: &'static str, scenario: impl Fn(&mut Client) -> bool) {
     for planted in [bug, ""] {
-        aidb_engine::env::plant(planted);
-        let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv).in_place()));
+        aidb_env::testing::plant(planted);
+        let mut client = Client::new(Arc::new(MemoryStore::in_env(&Env::current()).in_place()));
         let passed = scenario(&mut client);
         let violations = client.databases.check().expect("the in-memory store does not fail");
         assert_eq!(passed && violations.is_empty(), planted.is_empty(), "{planted}: {violations:?}");

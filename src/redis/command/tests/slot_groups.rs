@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 
 /// Creates a client for a group that owns `slots`.
 fn group_client(common: &Arc<Common>, slots: Range<u16>) -> Client {
-    let store = Arc::new(MemoryStore::<StdEnv>::new());
+    let store = Arc::new(MemoryStore::new());
     let databases = Databases::open_part(store, 1, common.clone(), slots).expect("the in-memory store does not fail");
     Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 1 } }
 }

@@ -52,7 +52,7 @@ fn full_reads(command: &str) -> &'static [&'static str] {
 
 /// Returns an in-memory client, whose collections stay packed.
 fn in_memory() -> Client {
-    Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
+    Client::new(Arc::new(MemoryStore::new().in_place()))
 }
 
 fn send(client: &mut Client, request: &str) -> String {

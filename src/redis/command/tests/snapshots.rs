@@ -3,8 +3,8 @@
 use super::{Client, numbered};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::store::{EngineStore, Store};
-use aidb_engine::env::StdEnv;
-use aidb_engine::lsm::{Engine, Options};
+use aidb_engine::lsm::{DB, Options};
+use aidb_env::Env;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 fn a_long_visit_sees_each_key_once_and_releases_compacted_tables() {
     const KEYS: usize = 1200;
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap()));
+    let store = Arc::new(EngineStore::new(DB::open_in(Env::current(), dir.path(), Options::default()).unwrap()));
     let mut client = Client::new(store.clone());
     client.run_all(&numbered("MSET", KEYS, "old:# value"));
     store.engine().flush().unwrap();

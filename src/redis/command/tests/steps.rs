@@ -5,10 +5,13 @@ use crate::command::db::{Follower, Request, WaiterReceipt};
 use crate::command::find_command;
 use crate::command::request_memory::RequestMemory;
 use crate::psync::ReplicationId;
+use aidb_env::Env;
+use aidb_env::testing::set_limits;
 
 pub(super) fn stepwise() -> (Client, Arc<TestStore>) {
     let store = TestStore::as_on_disk("");
-    store.step_bytes.store(700, Ordering::Relaxed);
+    let sizes = ["cmd.step_bytes", "cmd.sort_run_bytes", "cmd.batched_result_bytes"].map(|name| (name, 700));
+    set_limits(&[&sizes[..], &[("cmd.step_operations", 16)]].concat());
     (Client::new(store.clone()), store)
 }
 
@@ -197,7 +200,7 @@ fn a_replica_reports_a_batch_that_exceeds_its_memory() {
     databases.set_changed_bytes_max(400_000);
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
     for (keys, fits) in [(5, true), (40, false)] {
-        let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+        let mut follower = Follower::new(Env::current(), databases, term, 0, find_command);
         for key in 0..keys {
             follower.take(&split(&format!("SETRANGE {key} 15000 x"))).unwrap();
         }
@@ -214,7 +217,7 @@ fn a_replica_shortens_its_batches_while_commands_change_much() {
     databases.memory_pool().set_limits(0, 0);
     databases.set_changed_bytes_max(20 << 20);
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
-    let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+    let mut follower = Follower::new(Env::current(), databases, term, 0, find_command);
     for (offset, len, expected) in [(1, 15_000, 50..250), (2, 15, 4096..usize::MAX)] {
         for key in 0..100 {
             follower.take(&split(&format!("SETRANGE {len}:{key} {len} x"))).unwrap();
@@ -462,7 +465,7 @@ fn a_replica_waits_for_memory_and_then_applies_a_large_transaction_once() {
     );
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
     for (keys, fits) in [(40, true), (400, false)] {
-        let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+        let mut follower = Follower::new(Env::current(), databases, term, 0, find_command);
         follower.take(&split("INCR applied")).unwrap();
         for key in 0..keys {
             follower.take(&split(&format!("SETRANGE {key} 15000 x"))).unwrap();

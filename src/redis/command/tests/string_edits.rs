@@ -80,7 +80,7 @@ fn small_edits_write_patches() {
     for (create, edit) in small_edits() {
         // This store changes strings in place, without patches.
         let mut in_place = Counted::new();
-        in_place.databases = Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).unwrap();
+        in_place.databases = Databases::open(Arc::new(MemoryStore::new().in_place()), 2).unwrap();
         let mut current = Counted::new();
 
         let (_, expected) = apply_edits(&mut in_place, &create, edit);

@@ -4,11 +4,11 @@ use crate::command::Plan;
 use crate::command::db::{Executed, Request};
 use crate::command::testing::{Counted, called, execute, split};
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::env::{Mutex, StdEnv};
+use aidb_env::Mutex;
 use std::sync::Arc;
 
 /// The ids of the served clients, in the order they were served.
-type ServedIds = Arc<Mutex<StdEnv, Vec<usize>>>;
+type ServedIds = Arc<Mutex<Vec<usize>>>;
 
 fn block(client: &Counted, request: &str, id: usize, served: &ServedIds) {
     let args = split(request);

@@ -9,7 +9,7 @@ use crate::command::{Databases, Replayer};
 use crate::persistence::append_only::load::{LogEnd, TailPolicy};
 use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
+use aidb_env::{Env, hooks};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -35,9 +35,9 @@ pub struct LoadedLog {
 ///
 /// # Errors
 /// Same as [`Files::load`] and [`CommandLog::open`].
-pub fn load<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
+pub fn load(
+    env: &Env,
+    databases: &Databases,
     paths: &LogPaths,
     policy: TailPolicy,
     check: &dyn Fn(LogEnd) -> Result<()>,
@@ -66,13 +66,7 @@ pub fn load<E: Env>(
 ///
 /// # Errors
 /// On an I/O error, the databases are left without a log.
-pub fn begin<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
-    paths: &LogPaths,
-    rdb_base: bool,
-    with_timestamps: bool,
-) -> Result<u64> {
+pub fn begin(env: &Env, databases: &Databases, paths: &LogPaths, rdb_base: bool, with_timestamps: bool) -> Result<u64> {
     let (log, switched) = CommandLog::begin(env.clone(), paths.clone())?;
     log.set_dated(with_timestamps);
     let log = Arc::new(log);
@@ -95,10 +89,10 @@ pub fn begin<E: Env>(
 ///
 /// # Errors
 /// On an I/O error, the log keeps using its existing files.
-pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, rdb_base: bool) -> Result<u64> {
+pub fn rewrite(env: &Env, databases: &Databases, rdb_base: bool) -> Result<u64> {
     let Some(log) = databases.command_log() else { return Ok(0) };
     let prepared = log.prepare()?;
-    env.reached("cmdlog.prepared");
+    hooks::reached("cmdlog.prepared");
     let (switched, snapshot) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
     if let Err(error) = write_base(env, &snapshot, &switched.base, rdb_base) {
         log.give_up(&switched);
@@ -108,7 +102,7 @@ pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, rdb_base: bool) -> Res
     Ok(log.bytes())
 }
 
-fn write_base<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, rdb_base: bool) -> Result<()> {
+fn write_base(env: &Env, snapshot: &DatabaseSnapshot, path: &Path, rdb_base: bool) -> Result<()> {
     if rdb_base {
         dump::save_front(env, snapshot, path).map(drop)
     } else {

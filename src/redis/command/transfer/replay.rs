@@ -18,17 +18,17 @@ use crate::persistence::append_only::Replay;
 use crate::psync::AnnotatedPosition;
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::{Result, logging};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::Env;
 use std::path::Path;
 
 /// A time before every expiry.
 const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 
 /// Replays logged commands without expiring any keys.
-pub struct Replayer<'d, E: Env> {
-    env: E,
-    databases: &'d Databases<E>,
+pub struct Replayer<'d> {
+    env: Env,
+    databases: &'d Databases,
     commands: Registry<CommandFn>,
     plan: Plan,
     replies: Encoder,
@@ -44,9 +44,9 @@ pub struct Replayer<'d, E: Env> {
     failed: u64,
 }
 
-impl<'d, E: Env> Replayer<'d, E> {
+impl<'d> Replayer<'d> {
     /// Creates a replayer for `databases`. Relative times, which other servers may log, count from `now_ms`.
-    pub fn new(env: E, databases: &'d Databases<E>, now_ms: u64) -> Replayer<'d, E> {
+    pub fn new(env: Env, databases: &'d Databases, now_ms: u64) -> Replayer<'d> {
         // Use the current time as the loaded keys' last access time.
         databases.begin_uses(now_ms);
         let commands = Registry::new(COMMANDS);
@@ -120,7 +120,7 @@ fn classify_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), Str
     Ok(())
 }
 
-impl<E: Env> Replay for Replayer<'_, E> {
+impl Replay for Replayer<'_> {
     fn snapshot(&mut self, path: &Path) -> Result<u64> {
         let base = dump::load_base(&self.env, self.databases, path, BEFORE_ANY_EXPIRY)?;
         if base.is_from_redis_8 {

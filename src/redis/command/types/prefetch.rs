@@ -8,7 +8,6 @@ use super::packed::format::{DETACHED_SIZE, DetachedPart};
 use super::zset::{self, format::Keys};
 use crate::command::db::{Batch, Databases};
 use crate::command::registry::Spec;
-use aidb_engine::env::Env;
 
 /// Minimum number of members worth prefetching.
 const MEMBERS_MIN: usize = 4;
@@ -40,7 +39,7 @@ impl Spec {
     }
 }
 
-impl<E: Env> Databases<E> {
+impl Databases {
     /// Like [`prefetch`](Self::prefetch), but also prefetches one member of the collection.
     pub fn prefetch_member(&self, db: usize, key: &[u8], member: &[u8]) -> bool {
         self.prefetch_element(db, key, |raw, size| match size {
@@ -50,7 +49,7 @@ impl<E: Env> Databases<E> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Prefetches members into the CPU cache if the leading `requests` target the same in-memory collection.
     pub fn warm_members<'a>(&mut self, db: usize, requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])> + Clone) {
         let lookups = requests.clone().map_while(|(spec, args)| spec.member(args));

@@ -10,6 +10,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::persistence::value::{Kind, Piece, Shape};
 use aidb_engine::base::Result;
+use aidb_env::hooks;
 
 /// An import flushes its buffer when it reaches one of these limits.
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
@@ -18,8 +19,8 @@ const PARTS_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
 /// Returns the size of an import's buffer, given a function that looks up internal limits.
-pub(in crate::command) fn import_bytes_max(limit: impl FnOnce(&'static str, u64) -> u64) -> usize {
-    limit("cmd.import_bytes", GATHERED_BYTES_MAX as u64) as usize
+pub(in crate::command) fn import_bytes_max() -> usize {
+    hooks::limit("cmd.import_bytes", GATHERED_BYTES_MAX as u64) as usize
 }
 
 /// How a type is serialized in RDB files and `DUMP` payloads.

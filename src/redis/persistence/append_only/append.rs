@@ -11,27 +11,27 @@
 //! the next append.
 
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, Mutex, OpenMode, SyncKind, hooks};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A command file that always ends with the last successful append.
-pub(super) struct AppendFile<E: Env> {
-    env: E,
-    file: Arc<<E::Disk as Disk>::File>,
+pub(super) struct AppendFile {
+    env: Env,
+    file: Arc<File>,
     path: PathBuf,
     bytes: u64,
     broken: Option<Error>,
     /// Set once a sync has failed. The lock is held during every sync.
-    sync_error: Arc<Mutex<E, Option<Error>>>,
+    sync_error: Arc<Mutex<Option<Error>>>,
 }
 
-impl<E: Env> AppendFile<E> {
+impl AppendFile {
     /// Opens the file at the absolute `path` for appending, truncating it to `bytes`. A missing file is created
     /// durably.
-    pub(super) fn open(env: &E, path: &Path, bytes: u64) -> Result<AppendFile<E>> {
+    pub(super) fn open(env: &Env, path: &Path, bytes: u64) -> Result<AppendFile> {
         let disk = env.disk();
         let io_error = |error| Error::io("open", path, error);
         let file = match disk.open(path, OpenMode::ReadWrite) {
@@ -44,19 +44,19 @@ impl<E: Env> AppendFile<E> {
             opened => opened.map_err(io_error)?,
         };
         if file.len().map_err(io_error)? > bytes {
-            sync_and_truncate(env, &file, bytes).map_err(|error| Error::io("truncate", path, error))?;
+            sync_and_truncate(&file, bytes).map_err(|error| Error::io("truncate", path, error))?;
         }
         Ok(AppendFile::from_file(env, file, path, bytes))
     }
 
     /// Opens the file without modifying it, treating `bytes` as its length. Every append fails with `cause`.
-    pub(super) fn open_broken(env: &E, path: &Path, bytes: u64, cause: &Error) -> Result<AppendFile<E>> {
+    pub(super) fn open_broken(env: &Env, path: &Path, bytes: u64, cause: &Error) -> Result<AppendFile> {
         let file = env.disk().open(path, OpenMode::ReadWrite).map_err(|error| Error::io("open", path, error))?;
         Ok(AppendFile { broken: Some(cause.clone()), ..AppendFile::from_file(env, file, path, bytes) })
     }
 
-    fn from_file(env: &E, file: <E::Disk as Disk>::File, path: &Path, bytes: u64) -> AppendFile<E> {
-        let sync_error = Arc::new(Mutex::<E, _>::new(None));
+    fn from_file(env: &Env, file: File, path: &Path, bytes: u64) -> AppendFile {
+        let sync_error = Arc::new(Mutex::new(None));
         let env = env.clone();
         let file = Arc::new(file);
         let path = path.to_path_buf();
@@ -108,14 +108,14 @@ impl<E: Env> AppendFile<E> {
         }
         // Truncating also syncs, so record any failure to keep later syncs from reporting success.
         let mut sync_error = self.sync_error.lock();
-        sync_and_truncate(&self.env, &self.file, self.bytes)
+        sync_and_truncate(&self.file, self.bytes)
             .map_err(io_error)
             .inspect_err(|error| *sync_error = Some(error.clone()))
     }
 
     /// Returns a closure that syncs everything appended so far, which the caller can run without holding its lock. The
     /// caller must pass any error to [`poison`](Self::poison).
-    pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<E> {
+    pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<> {
         let file = self.file.clone();
         let path = self.path.clone();
         let broken = self.broken.clone();
@@ -142,14 +142,14 @@ impl<E: Env> AppendFile<E> {
 }
 
 /// Durably truncates the file to `bytes`, syncing first so that a power loss cannot zero the retained data.
-fn sync_and_truncate<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
-    planted!(env, "cmdlog_cut_before_sync" => return truncate(env, file, bytes));
+fn sync_and_truncate(file: &File, bytes: u64) -> io::Result<()> {
+    planted!("cmdlog_cut_before_sync" => return truncate(file, bytes));
     file.sync(SyncKind::Data)?;
-    truncate(env, file, bytes)
+    truncate(file, bytes)
 }
 
-fn truncate<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
+fn truncate(file: &File, bytes: u64) -> io::Result<()> {
     file.truncate(bytes)?;
-    env.reached("cmdlog.truncated");
+    hooks::reached("cmdlog.truncated");
     file.sync(SyncKind::All)
 }

@@ -11,7 +11,7 @@ use super::format::{put_argument, put_checksum, put_command, put_count};
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
 use aidb_engine::base::Result;
 use aidb_engine::base::export_guard::ExportGuard;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of elements per command, and the total element size at which a command is emitted.
@@ -21,8 +21,8 @@ const ELEMENTS_BYTES_MAX: usize = 64 << 10;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes a snapshot as commands, for use as an AOF base file.
-pub struct CommandFile<E: Env> {
-    file: AppendFile<E>,
+pub struct CommandFile {
+    file: AppendFile,
     dir: PathBuf,
     guard: ExportGuard,
     out: Vec<u8>,
@@ -43,7 +43,7 @@ pub struct CommandFile<E: Env> {
     consumer: Option<Vec<u8>>,
 }
 
-impl<E: Env> std::fmt::Debug for CommandFile<E> {
+impl std::fmt::Debug for CommandFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CommandFile").field("bytes", &self.file.bytes()).finish_non_exhaustive()
     }
@@ -57,17 +57,17 @@ fn id(id: StreamId) -> Vec<u8> {
     format!("{}-{}", id.ms, id.seq).into_bytes()
 }
 
-impl<E: Env> CommandFile<E> {
+impl CommandFile {
     /// Creates the file at `path`.
     ///
     /// # Errors
     /// Fails on an I/O error or a full disk.
-    pub fn create(env: &E, path: &Path) -> Result<CommandFile<E>> {
+    pub fn create(env: &Env, path: &Path) -> Result<CommandFile> {
         CommandFile::create_guarded(env, path, ExportGuard::default())
     }
 
     /// Like [`create`](Self::create), but asks `guard` before each write.
-    pub(crate) fn create_guarded(env: &E, path: &Path, guard: ExportGuard) -> Result<CommandFile<E>> {
+    pub(crate) fn create_guarded(env: &Env, path: &Path, guard: ExportGuard) -> Result<CommandFile> {
         Ok(CommandFile {
             file: AppendFile::open(env, path, 0)?,
             dir: path.parent().unwrap_or(path).to_path_buf(),

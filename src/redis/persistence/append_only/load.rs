@@ -20,8 +20,8 @@ use super::manifest::{Manifest, Part};
 use super::read::{Malformed, Reader, Step};
 use crate::persistence::rdb::format::{MAGIC, VALKEY};
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, read_file};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Disk, Env, OpenMode, read_file};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -132,7 +132,7 @@ enum TailKind {
     Corrupt(Malformed),
 }
 
-pub(super) fn len<D: Disk>(disk: &D, path: &Path) -> Result<Option<u64>> {
+pub(super) fn len(disk: &dyn Disk, path: &Path) -> Result<Option<u64>> {
     match disk.open(path, OpenMode::Read).and_then(|file| file.len()) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -145,7 +145,7 @@ impl Files {
     ///
     /// # Errors
     /// [`Persistence`](aidb_engine::ErrorKind::Persistence): the manifest is malformed, or a file in it is missing.
-    pub fn find<E: Env>(env: &E, paths: &LogPaths) -> Result<Files> {
+    pub fn find(env: &Env, paths: &LogPaths) -> Result<Files> {
         let disk = env.disk();
         let path = paths.manifest();
         let legacy_len = len(disk, &paths.legacy_file())?;
@@ -215,13 +215,7 @@ impl Files {
     /// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
     /// rejects, or a tail that `policy` does not discard. I/O errors are propagated. Anything already passed to
     /// `replay` is not rolled back.
-    pub fn load<E: Env>(
-        &self,
-        env: &E,
-        paths: &LogPaths,
-        policy: TailPolicy,
-        replay: &mut dyn Replay,
-    ) -> Result<Loaded> {
+    pub fn load(&self, env: &Env, paths: &LogPaths, policy: TailPolicy, replay: &mut dyn Replay) -> Result<Loaded> {
         let disk = env.disk();
         let parts = self.paths(paths);
         let mut loaded = Loaded::default();
@@ -238,7 +232,7 @@ impl Files {
                 loaded.bytes += bytes;
                 continue;
             };
-            planted!(env, "cmdlog_zeros_refused" => if matches!(tail.kind, TailKind::Zeroed) {
+            planted!("cmdlog_zeros_refused" => if matches!(tail.kind, TailKind::Zeroed) {
                 return Err(tail.error(path, ""));
             });
 
@@ -288,7 +282,7 @@ fn with_snapshot_remedy(error: Error) -> Error {
 }
 
 /// Fails if the directory contains log files but no manifest, because a new or upgraded log would overwrite them.
-fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths, has_legacy_file: bool) -> Result<()> {
+fn reject_unlisted_files(disk: &dyn Disk, paths: &LogPaths, has_legacy_file: bool) -> Result<()> {
     let dir = paths.dir();
     let entries = match disk.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -319,7 +313,7 @@ pub(super) fn log_of_part(name: &str) -> Option<&str> {
 }
 
 /// Returns whether the file at `path` holds nothing but zeros, if anything.
-fn is_blank<D: Disk>(disk: &D, path: &Path) -> Result<bool> {
+fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool> {
     const CHUNK_BYTES: u64 = 64 << 10;
 
     let scan = || {
@@ -399,8 +393,8 @@ impl Transaction {
 }
 
 /// Loads one file up to its torn or corrupt tail, which it returns.
-fn load_file<D: Disk>(
-    disk: &D,
+fn load_file(
+    disk: &dyn Disk,
     path: &Path,
     bytes: u64,
     replay: &mut dyn Replay,
@@ -468,7 +462,7 @@ fn load_file<D: Disk>(
     }
 }
 
-pub(super) fn begins_with_snapshot<D: Disk>(disk: &D, path: &Path, bytes: u64) -> Result<bool> {
+pub(super) fn begins_with_snapshot(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<bool> {
     let head = &mut [0; VALKEY.len()][..bytes.min(VALKEY.len() as u64) as usize];
     if head.len() < MAGIC.len() {
         return Ok(false);

@@ -10,7 +10,7 @@ use super::manifest::Manifest;
 use super::read::{Reader, Step};
 use super::{Files, LogPaths};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{DirEntry, Disk, Env, OpenMode, read_file};
+use aidb_env::{DirEntry, Disk, Env, OpenMode, read_file};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ const MANIFEST_SUFFIX: &str = ".manifest";
 /// # Errors
 /// Fails on an I/O error, if the directory has several logs, if the log lacks files, or if `path` is only one file of
 /// a multi-part log.
-pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
+pub fn locate_log(env: &Env, path: &Path) -> Result<Option<LogPaths>> {
     let disk = env.disk();
     match disk.link_target(path).map_err(|error| Error::io("resolve", path, error))? {
         Some(target) if list(disk, path)?.is_none() => locate_linked_log(env, path, &target),
@@ -31,7 +31,7 @@ pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
     }
 }
 
-fn locate_named_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
+fn locate_named_log(env: &Env, path: &Path) -> Result<Option<LogPaths>> {
     let disk = env.disk();
     let path = disk.absolute(path);
     if let Some(entries) = list(disk, &path)? {
@@ -84,7 +84,7 @@ fn locate_named_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
 
 /// Like [`locate_log`], for a symbolic link to the file `target`. If that is one of several parts of a log that have
 /// data, returns the whole log, and fails if no manifest lists it.
-fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<Option<LogPaths>> {
+fn locate_linked_log(env: &Env, link: &Path, target: &Path) -> Result<Option<LogPaths>> {
     let disk = env.disk();
     let dir = target.parent().unwrap_or(target);
     let name = target.file_name().unwrap_or_default().to_string_lossy();
@@ -126,7 +126,7 @@ fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<Optio
 ///
 /// # Errors
 /// Any I/O error. Subdirectories that belong to other users are skipped, except for the log directory `dir_name`.
-pub fn logs_in(disk: &impl Disk, data_dir: &Path, dir_name: &str) -> Result<Vec<PathBuf>> {
+pub fn logs_in(disk: &dyn Disk, data_dir: &Path, dir_name: &str) -> Result<Vec<PathBuf>> {
     let entries = list(disk, data_dir)?.unwrap_or_default();
     let mut logs: Vec<_> = logs_among(disk, data_dir, &entries).into_iter().map(|log| data_dir.join(log)).collect();
 
@@ -148,13 +148,13 @@ pub fn logs_in(disk: &impl Disk, data_dir: &Path, dir_name: &str) -> Result<Vec<
 }
 
 /// Returns why `file` must not be loaded unasked, if there are logs next to it or to its link target.
-pub fn objection_to_other_logs(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
+pub fn objection_to_other_logs(disk: &dyn Disk, file: &Path, dir_name: &str) -> Option<String> {
     // `locate_log` reports a link that cannot be followed.
     let target = disk.link_target(file).ok().flatten();
     objection_to_neighbors(disk, file, dir_name).or_else(|| objection_to_neighbors(disk, &target?, dir_name))
 }
 
-fn objection_to_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
+fn objection_to_neighbors(disk: &dyn Disk, file: &Path, dir_name: &str) -> Option<String> {
     let file = disk.absolute(file);
     let dir = file.parent()?;
     let name = file.file_name()?.to_string_lossy();
@@ -180,7 +180,7 @@ fn objection_to_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Opti
 ///
 /// # Errors
 /// Fails if that cannot be determined, or the file cannot be opened.
-pub fn exists(disk: &impl Disk, path: &Path) -> Result<bool> {
+pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool> {
     match disk.open(path, OpenMode::Read) {
         Ok(_) => Ok(true),
         Err(error) if is_absent(&error) => Ok(false),
@@ -192,7 +192,7 @@ pub fn exists(disk: &impl Disk, path: &Path) -> Result<bool> {
 ///
 /// # Errors
 /// Any other I/O error.
-pub fn list(disk: &impl Disk, path: &Path) -> Result<Option<Vec<DirEntry>>> {
+pub fn list(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<DirEntry>>> {
     match disk.list(path) {
         Ok(entries) => Ok(Some(entries)),
         Err(error) if is_absent(&error) => Ok(None),
@@ -215,7 +215,7 @@ fn belongs_to(name: &str, log: &str) -> bool {
 }
 
 /// Returns the log whose manifest in `dir` has the name `file_name`, apart from its suffix.
-fn multi_part_log(env: &impl Env, dir: &Path, file_name: &str) -> Result<LogPaths> {
+fn multi_part_log(env: &Env, dir: &Path, file_name: &str) -> Result<LogPaths> {
     let (data_dir, dir_name) = dir.parent().zip(dir.file_name().and_then(|name| name.to_str())).unwrap_or((dir, ""));
     let paths =
         LogPaths { data_dir: data_dir.to_path_buf(), dir_name: dir_name.to_owned(), file_name: file_name.to_owned() };
@@ -227,7 +227,7 @@ fn multi_part_log(env: &impl Env, dir: &Path, file_name: &str) -> Result<LogPath
 }
 
 /// Returns one file name for each log among the `entries` of `dir`, preferably that of its manifest.
-fn logs_among<'e>(disk: &impl Disk, dir: &Path, entries: &'e [DirEntry]) -> Vec<&'e str> {
+fn logs_among<'e>(disk: &dyn Disk, dir: &Path, entries: &'e [DirEntry]) -> Vec<&'e str> {
     // Skip the unfinished rewrites of Redis, and the attribute files of macOS.
     let is_auxiliary = |name: &str| name.starts_with("temp-rewriteaof-") || name.starts_with("._");
     let files = entries.iter().filter(|entry| !entry.is_dir);
@@ -256,7 +256,7 @@ fn logs_among<'e>(disk: &impl Disk, dir: &Path, entries: &'e [DirEntry]) -> Vec<
 }
 
 /// If `name` is a part of a log in `dir`, returns another part that has a snapshot or commands.
-fn other_part_with_data(disk: &impl Disk, dir: &Path, name: &str) -> Result<Option<String>> {
+fn other_part_with_data(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>> {
     let Some(log) = log_of_part(name) else { return Ok(None) };
     for entry in list(disk, dir)?.unwrap_or_default() {
         let other = entry.name.to_string_lossy();
@@ -267,7 +267,7 @@ fn other_part_with_data(disk: &impl Disk, dir: &Path, name: &str) -> Result<Opti
     Ok(None)
 }
 
-fn has_data(disk: &impl Disk, part: &Path) -> Result<bool> {
+fn has_data(disk: &dyn Disk, part: &Path) -> Result<bool> {
     if begins_with_snapshot(disk, part, len(disk, part)?.unwrap_or(0))? {
         return Ok(true);
     }

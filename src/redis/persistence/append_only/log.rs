@@ -31,11 +31,11 @@ use super::append::AppendFile;
 use super::format::{put_checksum, put_command, put_date};
 use super::load::{Files, Loaded, LogEnd, LogPaths, len};
 use super::manifest::{Manifest, Part};
+use aidb_engine::base::file_check::hold_and_lock;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::disk::{deleted_error, write_beside};
-use aidb_engine::env::file_check::hold_and_lock;
-use aidb_engine::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_file_atomic};
-use aidb_engine::planted;
+use aidb_env::disk::{deleted_error, write_beside};
+use aidb_env::planted;
+use aidb_env::{DirLock, Env, Mutex, OpenMode, SyncKind, hooks, write_file_atomic};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,19 +50,19 @@ const TEMP_SUFFIX: &str = ".tmp";
 pub type LoggedCommand<'a> = (u32, &'a [u8]);
 
 /// A multi-part AOF: a base file, incremental files and a manifest in one directory.
-pub struct CommandLog<E: Env> {
-    env: E,
+pub struct CommandLog {
+    env: Env,
     paths: LogPaths,
-    writer: Mutex<E, WriterState<E>>,
+    writer: Mutex<WriterState>,
     /// The current manifest. The lock is held while files are added or removed.
-    manifest: Mutex<E, Manifest>,
+    manifest: Mutex<Manifest>,
     /// The total length of all files before the current one.
     earlier_bytes: AtomicU64,
-    _lock: <E::Disk as Disk>::DirLock,
+    _lock: DirLock,
 }
 
-struct WriterState<E: Env> {
-    file: AppendFile<E>,
+struct WriterState {
+    file: AppendFile,
     /// The current file's sequence number.
     number: u64,
     /// Set to the file number and error when an I/O failure leaves a file's tail in an unknown state. Appends fail
@@ -103,8 +103,8 @@ impl std::error::Error for StoppedError {}
 pub const LACKS_LOADED_DATA: &str = "the log is missing the most recently loaded data";
 
 /// A newly created increment that does not receive appends yet.
-pub struct Prepared<E: Env> {
-    file: AppendFile<E>,
+pub struct Prepared {
+    file: AppendFile,
     number: u64,
 }
 
@@ -117,19 +117,19 @@ pub struct Switched {
     pub base: PathBuf,
 }
 
-impl<E: Env> fmt::Debug for CommandLog<E> {
+impl fmt::Debug for CommandLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CommandLog").field("dir", &self.paths.dir()).finish_non_exhaustive()
     }
 }
 
-impl<E: Env> CommandLog<E> {
+impl CommandLog {
     /// Opens a loaded log for appending. Truncates any torn tail, upgrades a legacy single-file log, and creates
     /// missing files.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
+    pub fn open(env: Env, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog> {
         let dir = paths.dir();
         let (env, lock) = lock_and_clean_dir(&env, &dir)?;
         let disk = env.disk();
@@ -142,7 +142,7 @@ impl<E: Env> CommandLog<E> {
         }
 
         let torn = loaded.torn.as_ref();
-        planted!(env, "cmdlog_tail_kept" => let torn = None);
+        planted!("cmdlog_tail_kept" => let torn = None);
         let valid_len = |path: &Path| match torn {
             Some((torn, at)) if torn == path => Ok(*at),
             _ => Ok(len(disk, path)?.unwrap_or(0)),
@@ -197,11 +197,11 @@ impl<E: Env> CommandLog<E> {
     ///
     /// # Errors
     /// Fails on an I/O error, or if the existing manifest is malformed.
-    pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
+    pub fn begin(env: Env, paths: LogPaths) -> Result<(CommandLog, Switched)> {
         let dir = paths.dir();
         let manifest = paths.manifest();
         let (env, lock) = lock_and_clean_dir(&env, &dir)?;
-        let mut manifest = match aidb_engine::env::read_file(env.disk(), &manifest) {
+        let mut manifest = match aidb_env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 write_placeholder_manifest(&env, &paths)?;
@@ -217,13 +217,7 @@ impl<E: Env> CommandLog<E> {
         Ok((CommandLog::new(env.clone(), paths, manifest, file, lock), switched))
     }
 
-    fn new(
-        env: E,
-        paths: LogPaths,
-        manifest: Manifest,
-        file: AppendFile<E>,
-        lock: <E::Disk as Disk>::DirLock,
-    ) -> CommandLog<E> {
+    fn new(env: Env, paths: LogPaths, manifest: Manifest, file: AppendFile, lock: DirLock) -> CommandLog {
         let number = manifest.increments.last().map_or(0, |part| part.number);
         let stopped = file.broken().map(|error| (number, error.clone()));
         let writer = WriterState {
@@ -241,8 +235,8 @@ impl<E: Env> CommandLog<E> {
         };
 
         CommandLog {
-            writer: Mutex::<E, _>::new(writer),
-            manifest: Mutex::<E, _>::new(manifest),
+            writer: Mutex::new(writer),
+            manifest: Mutex::new(manifest),
             earlier_bytes: AtomicU64::new(0),
             _lock: lock,
             env,
@@ -300,7 +294,7 @@ impl<E: Env> CommandLog<E> {
         select(buffer, first);
         annotate(buffer);
         let batch_start = buffer.len();
-        planted!(self.env, "cmdlog_batch_in_pieces" => {
+        planted!("cmdlog_batch_in_pieces" => {
             for (target_db, command) in entries {
                 select(buffer, target_db);
                 buffer.extend_from_slice(command);
@@ -353,11 +347,6 @@ impl<E: Env> CommandLog<E> {
         let db = writer.selected_db.unwrap_or(0);
         put_command(&mut writer.buffer, &["SELECT", &db.to_string()]);
         writer.write(Some(db))
-    }
-
-    /// Returns whether a planted bug is switched on. In-memory databases use this because they have no `Env`.
-    pub fn planted(&self, name: &'static str) -> bool {
-        self.env.planted(name)
     }
 
     /// Returns whether appends fail until the log is rewritten.
@@ -417,7 +406,7 @@ impl<E: Env> CommandLog<E> {
     /// Returns a file that is missing, or the manifest if it does not list the current files.
     fn lost_file(&self, manifest: &Manifest) -> Option<PathBuf> {
         let path = self.paths.manifest();
-        let is_listed = match aidb_engine::env::read_file(self.env.disk(), &path) {
+        let is_listed = match aidb_env::read_file(self.env.disk(), &path) {
             // A failed rewrite may have added a base, but it keeps the last increment.
             Ok(bytes) => Manifest::decode(&path, &bytes)
                 .is_ok_and(|stored| manifest.increments.last().is_none_or(|last| stored.increments.contains(last))),
@@ -459,7 +448,7 @@ impl<E: Env> CommandLog<E> {
     ///
     /// # Errors
     /// Any I/O error, in which case the log is unchanged.
-    pub fn prepare(&self) -> Result<Prepared<E>> {
+    pub fn prepare(&self) -> Result<Prepared> {
         let mut manifest = self.manifest.lock();
         let part = self.paths.increment(manifest.next_number());
         let file = AppendFile::open(&self.env, &self.paths.dir().join(&part.name), 0)?;
@@ -478,7 +467,7 @@ impl<E: Env> CommandLog<E> {
     ///
     /// # Errors
     /// Any I/O error, in which case the log is unchanged.
-    pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
+    pub fn switch(&self, prepared: Prepared) -> Result<Switched> {
         // A probe appends without locking the databases. Unless it is synced too, a power loss can tear this file and
         // keep the next one.
         let mut writer = loop {
@@ -518,10 +507,10 @@ impl<E: Env> CommandLog<E> {
         let kind = if is_snapshot { "rdb" } else { "aof" };
         let base = self.paths.base(number, kind);
         let to = dir.join(&base.name);
-        planted!(self.env, "cmdlog_manifest_first" => {
+        planted!("cmdlog_manifest_first" => {
             write_manifest(&self.env, &self.paths, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
         });
-        self.env.reached("cmdlog.base_written");
+        hooks::reached("cmdlog.base_written");
         disk.rename(&switched.base, &to).map_err(|error| Error::io("rename to", &to, error))?;
         let mut next = Manifest { base: Some(base), ..Manifest::default() };
         for part in manifest.base.iter().chain(&manifest.history) {
@@ -554,12 +543,12 @@ impl<E: Env> CommandLog<E> {
         disk.sync_dir(&dir).map_err(|error| Error::io("sync directory", &dir, error))?;
         write_manifest(&self.env, &self.paths, &next)?;
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
-        self.env.reached("cmdlog.manifest_replaced");
+        hooks::reached("cmdlog.manifest_replaced");
 
         // Keep each file in the manifest until its removal is durable, so that the next open can retry it.
         let mut leftovers = next.history.clone();
         leftovers.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
-        self.env.reached("cmdlog.history_removed");
+        hooks::reached("cmdlog.history_removed");
         if disk.sync_dir(&dir).is_ok() {
             next.history = leftovers;
         }
@@ -583,7 +572,7 @@ impl<E: Env> CommandLog<E> {
     }
 }
 
-impl<E: Env> WriterState<E> {
+impl WriterState {
     /// Refuses appends until the log is rewritten, and returns `error`.
     fn stop(&mut self, error: Error) -> Error {
         self.stopped.get_or_insert_with(|| (self.number, error.clone()));
@@ -653,7 +642,7 @@ impl Manifest {
 
 /// Creates the log directory if necessary, locks it, and removes temporary files left by an earlier process.
 /// Returns the environment that holds the directory.
-fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<(E, <E::Disk as Disk>::DirLock)> {
+fn lock_and_clean_dir(env: &Env, dir: &Path) -> Result<(Env, DirLock)> {
     env.disk().create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     let (env, lock) = hold_and_lock(env, dir)?;
     sync_log_dir(&env, dir)?;
@@ -667,15 +656,15 @@ fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<(E, <E::Disk as Dis
 
 /// Syncs the log directory. An earlier process may have crashed before its last manifest was durable, and we are about
 /// to remove files based on that manifest.
-fn sync_log_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
-    planted!(env, "cmdlog_names_unsettled" => return Ok(()));
+fn sync_log_dir(env: &Env, dir: &Path) -> Result<()> {
+    planted!("cmdlog_names_unsettled" => return Ok(()));
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
 /// Replaces the last non-empty increment with a durable copy of its valid prefix, as measured by `valid_len`.
 /// Truncating in place would be unsafe, because a crash could then destroy the retained bytes.
-fn copy_last_increment<E: Env>(
-    env: &E,
+fn copy_last_increment(
+    env: &Env,
     dir: &Path,
     manifest: &Manifest,
     valid_len: &dyn Fn(&Path) -> Result<u64>,
@@ -689,7 +678,7 @@ fn copy_last_increment<E: Env>(
         }
 
         let bytes = valid_len(&path)?;
-        planted!(env, "cmdlog_tail_not_renewed" => return Ok(()));
+        planted!("cmdlog_tail_not_renewed" => return Ok(()));
         let temporary = dir.join(format!("{}{TEMP_SUFFIX}", part.name));
         let copy = || {
             let from = disk.open(&path, OpenMode::Read)?;
@@ -713,7 +702,7 @@ fn copy_last_increment<E: Env>(
     Ok(())
 }
 
-fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
+fn remove(env: &Env, path: &Path) -> Result<()> {
     match env.disk().remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
@@ -721,17 +710,17 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
 }
 
 /// Writes a placeholder manifest that lists the initial files as obsolete, so that an interrupted start is cleaned up.
-fn write_placeholder_manifest<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
-    planted!(env, "cmdlog_begins_unnamed" => return Ok(()));
+fn write_placeholder_manifest(env: &Env, paths: &LogPaths) -> Result<()> {
+    planted!("cmdlog_begins_unnamed" => return Ok(()));
     write_manifest(env, paths, &Manifest { history: paths.initial_parts(), ..Manifest::default() })
 }
 
-fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Result<()> {
+fn write_manifest(env: &Env, paths: &LogPaths, manifest: &Manifest) -> Result<()> {
     let disk = env.disk();
     let path = paths.manifest();
     let bytes = manifest.encode();
     let failed = |error| Error::io("write", &path, error);
-    planted!(env, "cmdlog_names_unsettled" => {
+    planted!("cmdlog_names_unsettled" => {
         let temporary = write_beside(disk, &path, &bytes, |_| Ok(())).map_err(failed)?;
         return disk.rename(&temporary, &path).map_err(failed);
     });

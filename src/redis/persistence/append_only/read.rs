@@ -19,7 +19,7 @@
 
 use super::format::{CHECKSUM_PREFIX, CHECKSUM_START, Found, checksum_line, parse};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, OpenMode};
+use aidb_env::{Disk, File, OpenMode};
 use std::ops::Range;
 use std::path::Path;
 
@@ -51,8 +51,8 @@ pub(super) struct Malformed {
 
 /// A buffered, sequential reader for the commands in one log file.
 #[derive(Debug)]
-pub struct Reader<'p, F> {
-    file: F,
+pub struct Reader<'p> {
+    file: File,
     path: &'p Path,
     /// The length of the file, less any trailing zeros that have been found.
     file_bytes: u64,
@@ -70,12 +70,12 @@ pub struct Reader<'p, F> {
     unverified: Option<(u64, crc32fast::Hasher)>,
 }
 
-impl<'p, F: DiskFile> Reader<'p, F> {
+impl<'p> Reader<'p> {
     /// Opens the log at `path`, whose commands begin at `offset`.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn open<D: Disk<File = F>>(disk: &D, path: &'p Path, offset: u64) -> Result<Reader<'p, F>> {
+    pub fn open(disk: &dyn Disk, path: &'p Path, offset: u64) -> Result<Reader<'p>> {
         let opened = disk.open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
         let buffer = Vec::new();

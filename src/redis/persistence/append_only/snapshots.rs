@@ -7,14 +7,14 @@ use super::locate::list;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, OpenMode};
+use aidb_env::{Disk, OpenMode};
 use std::path::{Path, PathBuf};
 
 /// Lists the RDB files in `dir`, whatever their names, except for logs and unfinished saves.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed.
-pub fn snapshots_in(disk: &impl Disk, dir: &Path) -> Result<Vec<PathBuf>> {
+pub fn snapshots_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>> {
     let mut snapshots = Vec::new();
     for entry in list(disk, dir)?.unwrap_or_default() {
         let name = entry.name.to_string_lossy();
@@ -32,7 +32,7 @@ pub fn snapshots_in(disk: &impl Disk, dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns whether the snapshot `other` is known to be older than `chosen`, or a copy of it.
-pub fn is_superseded(disk: &impl Disk, other: &Path, chosen: &Path) -> bool {
+pub fn is_superseded(disk: &dyn Disk, other: &Path, chosen: &Path) -> bool {
     match created_seconds(disk, other).zip(created_seconds(disk, chosen)) {
         Some((other, chosen)) if other != chosen => other < chosen,
         _ => has_same_bytes(disk, other, chosen).unwrap_or(false),
@@ -46,7 +46,7 @@ fn is_auxiliary(name: &str) -> bool {
 }
 
 /// Returns when the snapshot at `path` was taken, or `None` if it is not a readable snapshot that records this.
-fn created_seconds(disk: &impl Disk, path: &Path) -> Option<u64> {
+fn created_seconds(disk: &dyn Disk, path: &Path) -> Option<u64> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut created = CreationTime(None);
@@ -55,7 +55,7 @@ fn created_seconds(disk: &impl Disk, path: &Path) -> Option<u64> {
     created.0
 }
 
-fn has_same_bytes(disk: &impl Disk, first: &Path, second: &Path) -> Result<bool> {
+fn has_same_bytes(disk: &dyn Disk, first: &Path, second: &Path) -> Result<bool> {
     const CHUNK_BYTES: u64 = 1 << 20;
 
     let Some(bytes) = len(disk, first)? else { return Ok(false) };

@@ -8,8 +8,8 @@ mod tails;
 use super::*;
 use crate::persistence::append_only::load::TailPolicy;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::test_env::TestEnv;
+use aidb_env::Env;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -87,17 +87,18 @@ fn log_dir(increments: &[&str], cut: usize) -> TempDir {
 fn load(dir: &Path, allow_torn: bool) -> Result<(StringStore, Files, Loaded)> {
     let paths = paths(dir);
     let mut data = StringStore::default();
-    let files = Files::find(&StdEnv, &paths)?;
-    let loaded = files.load(&StdEnv, &paths, TailPolicy { allow_torn, corrupt_bytes_limit: None }, &mut data)?;
+    let files = Files::find(&Env::current(), &paths)?;
+    let loaded =
+        files.load(&Env::current(), &paths, TailPolicy { allow_torn, corrupt_bytes_limit: None }, &mut data)?;
     Ok((data, files, loaded))
 }
 
-fn open(dir: &Path) -> (StringStore, CommandLog<StdEnv>) {
+fn open(dir: &Path) -> (StringStore, CommandLog) {
     let (data, files, loaded) = load(dir, true).unwrap();
-    (data, CommandLog::open(StdEnv, paths(dir), files, &loaded).unwrap())
+    (data, CommandLog::open(Env::current(), paths(dir), files, &loaded).unwrap())
 }
 
-fn append(log: &CommandLog<StdEnv>, db: u32, commands: &str) {
+fn append(log: &CommandLog, db: u32, commands: &str) {
     let commands: Vec<_> = commands.split(';').map(encode).collect();
     log.append(commands.iter().map(|command| (db, &command[..]))).unwrap();
 }
@@ -224,7 +225,7 @@ fn batches_are_atomic_and_select_their_databases() {
     append(&log, 0, "SET c 3");
     log.append(std::iter::empty()).unwrap();
     log.sync().unwrap();
-    assert_eq!(CommandLog::begin(StdEnv, paths(dir.path())).unwrap_err().kind(), &ErrorKind::Locked);
+    assert_eq!(CommandLog::begin(Env::current(), paths(dir.path())).unwrap_err().kind(), &ErrorKind::Locked);
     drop(log);
     let written = fs::read(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let expected = ["SELECT 3;SET a 1", "MULTI;SET a 2;SELECT 0;SET b 2;EXEC", "SET c 3"];
@@ -255,7 +256,7 @@ fn a_rewrite_keeps_the_data_at_every_step() {
     append(&log, 0, "SET a 1;APPEND a 1");
     let mut expected = "11".to_owned();
     for round in 0..3 {
-        let mut check = |log: &CommandLog<StdEnv>| {
+        let mut check = |log: &CommandLog| {
             let (data, ..) = load(dir.path(), false).unwrap();
             assert_eq!(value(&data, "a").as_ref(), Some(&expected), "{round}");
             append(log, 0, "APPEND a x");
@@ -310,7 +311,7 @@ fn a_log_that_begins_late_is_named_with_its_base() {
     let (_, log) = open(dir.path());
     append(&log, 0, "SET old 1");
     drop(log);
-    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(Env::current(), paths(dir.path())).unwrap();
     append(&log, 0, "SET b 2");
     assert_eq!(
         value(&load(dir.path(), false).unwrap().0, "old").as_deref(),
@@ -327,13 +328,13 @@ fn a_log_that_begins_late_is_named_with_its_base() {
 #[test]
 fn interrupted_first_log_can_be_restarted() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(Env::current(), paths(dir.path())).unwrap();
     fs::write(&switched.base, encode("SET a 1")).unwrap();
     // Simulate a crash after the base was renamed but before the manifest listed it.
     fs::rename(&switched.base, dir.path().join("appendonlydir/appendonly.aof.1.base.aof")).unwrap();
     drop(log);
     assert!(load(dir.path(), false).unwrap().1.is_empty());
-    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(Env::current(), paths(dir.path())).unwrap();
     fs::write(&switched.base, encode("SET b 2")).unwrap();
     log.finish(switched, false).unwrap();
     drop(log);
@@ -346,7 +347,7 @@ fn interrupted_first_log_can_be_restarted() {
 fn appends_resume_once_disk_space_is_available() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
-    let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let log = CommandLog::open(env.env(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     set("a").unwrap();
     env.fail_writes(true);
@@ -366,7 +367,7 @@ fn appends_resume_once_disk_space_is_available() {
 fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
-    let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let log = CommandLog::open(env.env(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     let keys =
         || load(dir.path(), true).map(|(data, ..)| data.strings.into_keys().map(|(_, key)| key).collect::<Vec<_>>());
@@ -403,7 +404,7 @@ fn a_deleted_or_overwritten_file_stops_the_log_until_it_is_rewritten() {
     {
         let dir = tempfile::tempdir().unwrap();
         let victim = dir.path().join(format!("appendonlydir/appendonly.aof.{victim}"));
-        let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+        let log = CommandLog::open(Env::current(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
         let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
         let rewrite = |base: &str| {
             let switched = log.switch(log.prepare().unwrap()).unwrap();
@@ -427,7 +428,7 @@ fn a_deleted_or_overwritten_file_stops_the_log_until_it_is_rewritten() {
 #[test]
 fn replaced_dataset_blocks_appends_until_rewrite() {
     let dir = tempfile::tempdir().unwrap();
-    let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let log = CommandLog::open(Env::current(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &encode(&format!("SET {key} 1"))[..])].into_iter());
     let switch = || log.switch(log.prepare().unwrap()).unwrap();
     let finish = |switched: Switched, base: &str| {
@@ -462,7 +463,7 @@ fn a_writer_resumes_after_the_last_complete_command() {
         (AofSyncPolicy::No, "*1\r\n$5\r\nMULTI\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"),
         (AofSyncPolicy::Always, ""),
     ] {
-        let writer = AofWriter::open_in(StdEnv, &path, policy).unwrap();
+        let writer = AofWriter::open_in(Env::current(), &path, policy).unwrap();
         writer.log_command(&words("SET key value")).unwrap();
         writer.sync().unwrap();
         assert_eq!(writer.log_command(&[]).unwrap_err().kind(), &ErrorKind::InvalidArgument);
@@ -471,10 +472,10 @@ fn a_writer_resumes_after_the_last_complete_command() {
         fs::write(&path, [&bytes, torn.as_bytes()].concat()).unwrap();
     }
     assert_eq!(
-        load_aof(&StdEnv, &path).unwrap(),
+        load_aof(&Env::current(), &path).unwrap(),
         [words("SET key value"), words("SET key value"), words("SET key value")]
     );
-    assert_eq!(load_aof(&StdEnv, dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
+    assert_eq!(load_aof(&Env::current(), dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
 }
 
 /// Regression test: if a snapshot's only key was a hash whose fields had all expired, the base file contained an empty
@@ -482,7 +483,7 @@ fn a_writer_resumes_after_the_last_complete_command() {
 #[test]
 fn end_key_without_begin_key_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let mut file = CommandFile::create(&StdEnv, &dir.path().join("base")).unwrap();
+    let mut file = CommandFile::create(&Env::current(), &dir.path().join("base")).unwrap();
     file.end_key().unwrap();
     assert_eq!(file.finish().unwrap(), 0);
 }
@@ -494,7 +495,7 @@ fn annotations_survive_a_rewrite_on_a_failing_disk() {
     let dir = log_dir(&["SET a 1"], 0);
     let env = TestEnv::system();
     let (_, files, loaded) = load(dir.path(), false).unwrap();
-    let log = CommandLog::open(env.clone(), paths(dir.path()), files, &loaded).unwrap();
+    let log = CommandLog::open(env.env(), paths(dir.path()), files, &loaded).unwrap();
     let switched = log.switch(log.prepare().unwrap()).unwrap();
     log.defer_annotations(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
     fs::write(&switched.base, encode("SET a 1")).unwrap();

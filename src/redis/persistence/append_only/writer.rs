@@ -8,7 +8,7 @@ use super::format::put_command;
 use super::load::{begins_with_snapshot, len};
 use super::read::{Reader, Step};
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::{Condvar, Disk, Env, EnvCondvar, EnvJoin, Mutex};
+use aidb_env::{Condvar, Env, JoinHandle, Mutex};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,42 +27,42 @@ pub enum AofSyncPolicy {
 }
 
 /// A thread-safe writer that appends commands to a file.
-pub struct AofWriter<E: Env> {
-    shared: Arc<Shared<E>>,
+pub struct AofWriter {
+    shared: Arc<Shared>,
     policy: AofSyncPolicy,
-    sync_thread: Option<E::Join>,
+    sync_thread: Option<JoinHandle>,
 }
 
-struct Shared<E: Env> {
-    state: Mutex<E, WriterState<E>>,
-    changed: Condvar<E>,
+struct Shared {
+    state: Mutex<WriterState>,
+    changed: Condvar,
 }
 
-struct WriterState<E: Env> {
-    file: AppendFile<E>,
+struct WriterState {
+    file: AppendFile,
     buffer: Vec<u8>,
     /// Whether commands have been appended since the last sync.
     needs_sync: bool,
     is_closing: bool,
 }
 
-impl<E: Env> std::fmt::Debug for AofWriter<E> {
+impl std::fmt::Debug for AofWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AofWriter").field("policy", &self.policy).finish_non_exhaustive()
     }
 }
 
-impl<E: Env> AofWriter<E> {
+impl AofWriter {
     /// Opens or creates the log at `path` for appending, truncating any torn tail.
     ///
     /// # Errors
     /// The log is corrupt, or an I/O error.
-    pub fn open_in(env: E, path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter<E>> {
+    pub fn open_in(env: Env, path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter> {
         let path = env.disk().absolute(path.as_ref());
         let end = for_each_command(&env, &path, &mut |_, _| Ok(()))?;
         let file = AppendFile::open(&env, &path, end)?;
         let state = WriterState { file, buffer: Vec::new(), needs_sync: false, is_closing: false };
-        let shared = Arc::new(Shared { state: Mutex::<E, _>::new(state), changed: Condvar::<E>::default() });
+        let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::default() });
         let thread_shared = shared.clone();
         let sync_thread = match policy {
             AofSyncPolicy::EverySecond => Some(env.spawn("aidb-aof-sync", move || thread_shared.sync_each_second())),
@@ -106,7 +106,7 @@ impl<E: Env> AofWriter<E> {
     }
 }
 
-impl<E: Env> WriterState<E> {
+impl WriterState {
     fn sync(&mut self) -> Result<()> {
         // Sync even if nothing is pending, since the background thread may not have finished its sync yet.
         self.needs_sync = false;
@@ -114,7 +114,7 @@ impl<E: Env> WriterState<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     fn sync_each_second(&self) {
         let mut state = self.state.lock();
         while !state.is_closing {
@@ -138,7 +138,7 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> Drop for AofWriter<E> {
+impl Drop for AofWriter {
     fn drop(&mut self) {
         self.shared.state.lock().is_closing = true;
         self.shared.changed.notify_all();
@@ -156,7 +156,7 @@ impl<E: Env> Drop for AofWriter<E> {
 /// # Errors
 /// [`Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the log is corrupt or an argument is not valid
 /// UTF-8, or an I/O error.
-pub fn load_aof<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
+pub fn load_aof(env: &Env, path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
     let path = path.as_ref();
     if len(env.disk(), path)?.is_none() {
         return Err(Error::not_found(format_args!("there is no log at {}", path.display())));
@@ -182,7 +182,7 @@ type Visitor<'v> = &'v mut dyn FnMut(u64, &[&[u8]]) -> Result<()>;
 
 /// Visits each complete command with its offset. Returns the end of the last one, or the start of an incomplete
 /// transaction.
-fn for_each_command<E: Env>(env: &E, path: &Path, visit: Visitor<'_>) -> Result<u64> {
+fn for_each_command(env: &Env, path: &Path, visit: Visitor<'_>) -> Result<u64> {
     let Some(bytes) = len(env.disk(), path)? else { return Ok(0) };
     if begins_with_snapshot(env.disk(), path, bytes)? {
         return Err(Error::persistence(

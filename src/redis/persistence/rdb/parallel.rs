@@ -6,7 +6,7 @@
 use super::module::{Field, ModuleHead, ModuleId};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, Piece, PieceError, PieceResult, StreamId, StreamState};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
+use aidb_env::{Condvar, Env, Mutex};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
@@ -133,19 +133,19 @@ struct Queue<R> {
     is_closed: bool,
 }
 
-struct Channel<E: Env, R> {
-    queue: Mutex<E, Queue<R>>,
-    changed: Condvar<E>,
+struct Channel<R> {
+    queue: Mutex<Queue<R>>,
+    changed: Condvar,
 }
 
 /// Records calls on the reader thread and sends them in batches.
-struct Sender<E: Env, R> {
-    channel: Arc<Channel<E, R>>,
+struct Sender<R> {
+    channel: Arc<Channel<R>>,
     batch: Batch,
     streams_strings: bool,
 }
 
-impl<E: Env, R> Sender<E, R> {
+impl<R> Sender<R> {
     /// Sends the batch if it is large enough or `force` is set. Blocks while the queue is full.
     fn send(&mut self, force: bool) -> PieceResult {
         if !force && self.batch.bytes.len() < BATCH_BYTES && self.batch.items.len() < BATCH_ITEMS {
@@ -171,7 +171,7 @@ impl<E: Env, R> Sender<E, R> {
     }
 }
 
-impl<E: Env, R> Content for Sender<E, R> {
+impl<R> Content for Sender<R> {
     fn streams_strings(&self) -> bool {
         self.streams_strings
     }
@@ -243,16 +243,15 @@ impl<E: Env, R> Content for Sender<E, R> {
 ///
 /// # Errors
 /// Fails if `read` fails or `content` rejects an item, in which case the rest is not read.
-pub fn read_beside<E: Env, R: Send + 'static>(
-    env: &E,
+pub fn read_beside<R: Send + 'static>(
+    env: &Env,
     name: &Path,
     read: impl FnOnce(&mut dyn Content) -> Result<R> + Send + 'static,
     content: &mut dyn Content,
     tick: &mut dyn FnMut(),
 ) -> Result<R> {
     let queue = Queue { batches: VecDeque::new(), result: None, is_closed: false };
-    let channel: Arc<Channel<E, R>> =
-        Arc::new(Channel { queue: Mutex::<E, _>::new(queue), changed: Condvar::<E>::default() });
+    let channel: Arc<Channel<R>> = Arc::new(Channel { queue: Mutex::new(queue), changed: Condvar::default() });
     let mut sender =
         Sender { channel: channel.clone(), batch: Batch::default(), streams_strings: content.streams_strings() };
     let thread = env.spawn("rdb-reader", move || {
@@ -275,12 +274,7 @@ pub fn read_beside<E: Env, R: Send + 'static>(
 }
 
 /// Replays every batch on `content` and returns the reader thread's result.
-fn replay_all<E: Env, R>(
-    channel: &Channel<E, R>,
-    name: &Path,
-    content: &mut dyn Content,
-    tick: &mut dyn FnMut(),
-) -> Result<R> {
+fn replay_all<R>(channel: &Channel<R>, name: &Path, content: &mut dyn Content, tick: &mut dyn FnMut()) -> Result<R> {
     let mut offset = 0;
     loop {
         let mut queue = channel.queue.lock();

@@ -6,7 +6,7 @@ use super::input::Input;
 use super::module::{self, Field, ModuleHead, ModuleId};
 use crate::persistence::value::{Content, Head, KeyUse, Kind, PieceResult};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode};
+use aidb_env::{Env, File, OpenMode};
 use std::path::Path;
 
 /// The database and expiry that apply to the next key.
@@ -22,12 +22,7 @@ struct NextKey {
 /// # Errors
 /// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the file is corrupt or contains
 /// unsupported data, or an I/O error. `content` will have received only part of the snapshot.
-pub fn read_file<E: Env>(
-    env: &E,
-    path: &Path,
-    content: &mut dyn Content,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Result<()> {
+pub fn read_file(env: &Env, path: &Path, content: &mut dyn Content, progress: &mut dyn FnMut(u64, u64)) -> Result<()> {
     let (file, end) = open(env, path)?;
     read_opened(&file, path, end, content, progress)
 }
@@ -36,7 +31,7 @@ pub fn read_file<E: Env>(
 ///
 /// # Errors
 /// Any I/O error.
-pub fn open<E: Env>(env: &E, path: &Path) -> Result<(<E::Disk as Disk>::File, u64)> {
+pub fn open(env: &Env, path: &Path) -> Result<(File, u64)> {
     let io_error = |error| Error::read(path, error);
     let file = env.disk().open(path, OpenMode::Read).map_err(io_error)?;
     let end = file.len().map_err(io_error)?;
@@ -47,8 +42,8 @@ pub fn open<E: Env>(env: &E, path: &Path) -> Result<(<E::Disk as Disk>::File, u6
 ///
 /// # Errors
 /// Same as [`read_file`].
-pub fn read_opened<F: DiskFile>(
-    file: &F,
+pub fn read_opened(
+    file: &File,
     path: &Path,
     end: u64,
     content: &mut dyn Content,

@@ -9,8 +9,8 @@ use aidb_engine::base::checksum::Crc64;
 use aidb_engine::base::coding::put_u64;
 use aidb_engine::base::export_guard::ExportGuard;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind};
 use std::path::{Path, PathBuf};
 
 /// Output is buffered until it reaches this size.
@@ -36,8 +36,8 @@ impl Default for SaveOptions {
 }
 
 /// Writes a snapshot to a file or sink. Dropping it unfinished leaves no file behind.
-pub struct Saver<E: Env> {
-    target: Target<E>,
+pub struct Saver {
+    target: Target,
     version: u16,
     written: u64,
     crc: Crc64,
@@ -46,27 +46,27 @@ pub struct Saver<E: Env> {
     pub out: Vec<u8>,
 }
 
-enum Target<E: Env> {
-    File(TargetFile<E>),
+enum Target {
+    File(TargetFile),
     Sink(Sink),
 }
 
-struct TargetFile<E: Env> {
-    env: E,
+struct TargetFile {
+    env: Env,
     path: PathBuf,
     temporary: PathBuf,
-    file: <E::Disk as Disk>::File,
+    file: File,
     guard: ExportGuard,
     finished: bool,
 }
 
-impl<E: Env> Saver<E> {
+impl Saver {
     /// Creates a snapshot for `path`, whose directory must exist, and asks `guard` before each write. The RDB `version`
     /// must be `format::VERSION_CHECKED` if other data will follow the snapshot.
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn create(env: &E, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver<E>> {
+    pub fn create(env: &Env, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver> {
         let path = env.disk().absolute(path);
         let temporary = temporary(&path, env.rand_u64());
         let file =
@@ -76,11 +76,11 @@ impl<E: Env> Saver<E> {
     }
 
     /// Streams a snapshot to `sink`. The output is deterministic for the same data and `created_seconds`.
-    pub fn to_sink(sink: Sink, version: u16, created_seconds: u64) -> Saver<E> {
+    pub fn to_sink(sink: Sink, version: u16, created_seconds: u64) -> Saver {
         Saver::begin(Target::Sink(sink), version, created_seconds)
     }
 
-    fn begin(target: Target<E>, version: u16, created_seconds: u64) -> Saver<E> {
+    fn begin(target: Target, version: u16, created_seconds: u64) -> Saver {
         let mut out = Vec::with_capacity(BUFFER_BYTES + (BUFFER_BYTES >> 2));
         put_header(&mut out, version);
         put_about(&mut out, "aidb-ver", env!("CARGO_PKG_VERSION"));
@@ -91,7 +91,7 @@ impl<E: Env> Saver<E> {
 
     /// Sets the options. Must be called before the first key is written.
     #[must_use]
-    pub fn with_options(mut self, options: SaveOptions) -> Saver<E> {
+    pub fn with_options(mut self, options: SaveOptions) -> Saver {
         self.options = options;
         self
     }
@@ -161,7 +161,7 @@ impl<E: Env> Saver<E> {
     }
 }
 
-impl<E: Env> TargetFile<E> {
+impl TargetFile {
     fn write(&self, bytes: &[u8], at: u64) -> Result<()> {
         self.guard.admit(self.path.parent().unwrap_or(&self.path), bytes.len())?;
         self.file.write_at(bytes, at).map_err(|error| Error::io("write", &self.temporary, error))?;
@@ -170,7 +170,7 @@ impl<E: Env> TargetFile<E> {
     }
 
     fn sync(&self) -> Result<()> {
-        planted!(self.env, "rdb_named_before_sync" => return Ok(()));
+        planted!("rdb_named_before_sync" => return Ok(()));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.temporary, error))
     }
 
@@ -180,12 +180,12 @@ impl<E: Env> TargetFile<E> {
         disk.rename(&self.temporary, &self.path).map_err(|error| Error::io("rename", &self.temporary, error))?;
         self.finished = true;
         let dir = self.path.parent().unwrap_or(&self.path);
-        planted!(self.env, "rdb_dir_not_synced" => return Ok(()));
+        planted!("rdb_dir_not_synced" => return Ok(()));
         disk.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))
     }
 }
 
-impl<E: Env> Drop for TargetFile<E> {
+impl Drop for TargetFile {
     fn drop(&mut self) {
         if !self.finished {
             let _ = self.env.disk().remove(&self.temporary);

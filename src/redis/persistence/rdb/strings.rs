@@ -5,7 +5,7 @@ use super::save::Saver;
 use super::write::{Body, put_database};
 use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceResult, Shape};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use bytes::Bytes;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use std::path::Path;
 pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 
 /// Saves `databases`, numbered from 0, to an RDB file that any Redis server can load.
-pub fn save_strings<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> Result<()> {
+pub fn save_strings(env: &Env, path: &Path, databases: &[DatabaseData]) -> Result<()> {
     let mut saver = Saver::create(env, path, super::format::VERSION, Default::default())?;
     for (db, data) in databases.iter().enumerate() {
         let expires = data.values().filter(|(_, expiry)| expiry.is_some()).count();
@@ -36,7 +36,7 @@ pub fn save_strings<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) ->
 /// # Errors
 /// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset if the file is corrupt or contains
 /// anything but strings with UTF-8 keys (use the server or `aidb import` for other data). I/O errors are propagated.
-pub fn load_strings<E: Env>(env: &E, path: &Path) -> Result<Vec<DatabaseData>> {
+pub fn load_strings(env: &Env, path: &Path) -> Result<Vec<DatabaseData>> {
     let mut loader = StringLoader { now_ms: env.wall().millis(), databases: Vec::new(), current: None };
     read_file(env, path, &mut loader, &mut |_, _| ())?;
     Ok(loader.databases)

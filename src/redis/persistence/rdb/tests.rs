@@ -6,7 +6,7 @@ use super::*;
 use crate::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape, StreamId, StreamState};
 use aidb_engine::base::Result;
 use aidb_engine::base::checksum::Crc64;
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use proptest::prelude::*;
 use std::path::Path;
 
@@ -67,7 +67,7 @@ fn read(bytes: &[u8]) -> Result<Vec<String>> {
     let copy = bytes.to_vec();
     let result = read_into(bytes, &mut events);
     let read = move |content: &mut dyn Content| read_into(&copy, content);
-    let other = read_beside(&StdEnv, Path::new("memory"), read, &mut parallel_events, &mut || ());
+    let other = read_beside(&Env::current(), Path::new("memory"), read, &mut parallel_events, &mut || ());
     let stringify = |result: Result<()>| result.map_err(|error| error.to_string());
     assert_eq!((stringify(other), parallel_events.0), (stringify(result.clone()), events.0.clone()));
     result.map(|()| events.0)
@@ -203,10 +203,10 @@ fn strings_of_any_length_round_trip() {
         ("".into(), value("".into(), None)),
     ]);
     let databases = [first, DatabaseData::new(), DatabaseData::from([("k".into(), value("0012".into(), None))])];
-    save_strings(&StdEnv, &path, &databases).unwrap();
-    assert_eq!(load_strings(&StdEnv, &path).unwrap(), databases);
-    save_strings(&StdEnv, &path, &databases[2..]).unwrap();
-    assert_eq!(load_strings(&StdEnv, &path).unwrap(), databases[2..]);
+    save_strings(&Env::current(), &path, &databases).unwrap();
+    assert_eq!(load_strings(&Env::current(), &path).unwrap(), databases);
+    save_strings(&Env::current(), &path, &databases[2..]).unwrap();
+    assert_eq!(load_strings(&Env::current(), &path).unwrap(), databases[2..]);
     assert_eq!(dir.path().read_dir().unwrap().count(), 1, "no temporary file may remain");
 }
 
@@ -216,8 +216,8 @@ fn corruption_is_always_detected() {
     let path = dir.path().join("dump.rdb");
     let database =
         DatabaseData::from([("a".into(), ("b".into(), Some(u64::MAX >> 1))), ("c".into(), ("12345".into(), None))]);
-    save_strings(&StdEnv, &path, &[database]).unwrap();
-    let intact = aidb_engine::env::read_file(&aidb_engine::env::StdDisk, &path).unwrap();
+    save_strings(&Env::current(), &path, &[database]).unwrap();
+    let intact = aidb_env::read_file(Env::current().disk(), &path).unwrap();
     assert!(read(&intact).is_ok());
 
     for at in 0..intact.len() {
@@ -345,5 +345,17 @@ proptest! {
         let payload = [&[encoding][..], &body, &[0; 10]].concat();
         let _ = read_payload(&payload, &mut |_| Ok(()));
         let _ = read(&file(&[&[encoding, 1, b'k'], &body[..]].concat()));
+    }
+}
+
+#[test]
+fn a_saved_snapshot_survives_a_power_loss() {
+    for bug in ["", "rdb_dir_not_synced"] {
+        aidb_env::testing::plant(bug);
+        let env = aidb_engine::log::test_env::TestEnv::default();
+        let path = Path::new("/data/dump.rdb");
+        save_strings(&env, path, &[]).unwrap();
+        env.lose_power();
+        assert_eq!(load_strings(&env, path).is_ok(), bug.is_empty(), "{bug}");
     }
 }

@@ -3,7 +3,7 @@
 use crate::keys::KeyFile;
 use crate::output::print_stderr;
 use aidb_engine::DB;
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use aidb_redis::command::db::has_server_data;
 use aidb_redis::repository::is_repository;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ fn has_memory_engine_files(dir: &Path) -> bool {
 
 #[cfg(target_os = "linux")]
 fn find_node(dir: &Path) -> Option<PathBuf> {
-    aidb_consensus::cluster::find_node(&StdEnv, dir)
+    aidb_consensus::cluster::find_node(&Env::current(), dir)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -92,7 +92,7 @@ pub(crate) fn expect_database(dir: &Path, keys: &KeyFile) -> Result<(), String> 
         format!("{dir_name} belongs to a node that has no CURRENT file: it needs `aidb repair {dir_name}/{node}`")
     } else if has_memory_engine_files(dir) {
         format!("{dir_name} has the RDB or AOF files of an in-memory server: `aidb import` converts them to a database")
-    } else if dir.to_str().is_some_and(|dir| is_repository(&StdEnv, dir))
+    } else if dir.to_str().is_some_and(|dir| is_repository(&Env::current(), dir))
         || aidb_engine::backup::list(dir).is_ok_and(|list| !list.backups.is_empty())
     {
         format!("{dir_name} has backups: see `aidb backup list {dir_name}`, and `aidb restore`")

@@ -1,8 +1,8 @@
 //! The encryption key file option, shared by all commands that open a database or log.
 
 use crate::output::print_stderr;
-use aidb_engine::env::StdEnv;
 use aidb_engine::{KeyRing, Options};
+use aidb_env::Env;
 use std::path::{Path, PathBuf};
 
 /// The key file option, for commands that open a database.
@@ -29,7 +29,7 @@ impl KeyFile {
 
     /// Returns the engine's options with these keys, sized for the container's memory limit.
     pub(crate) fn options(&self) -> Result<Options, String> {
-        Ok(Options { encryption: self.ring()?, ..Options::default() }.within_container(&StdEnv))
+        Ok(Options { encryption: self.ring()?, ..Options::default() }.within_container(&Env::current()))
     }
 }
 

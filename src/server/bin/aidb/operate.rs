@@ -4,8 +4,8 @@ use crate::aof::time;
 use crate::keys::KeyFile;
 use crate::output::{Output, print_line, print_stderr, unescape};
 use crate::{permissions, repository};
-use aidb_engine::env::{Env, StdEnv};
 use aidb_engine::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
+use aidb_env::Env;
 use aidb_redis::command::repair::repair_directory;
 use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, Storage};
 use aidb_redis::repository::key_rotation::{Uncovered, rekey_server_files};
@@ -78,7 +78,7 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
 
     // The open database keeps a server from using its other files meanwhile.
     let uncovered = match options.keys.ring()? {
-        Some(keys) if is_complete => rekey_server_files(&StdEnv, dir, &keys).map_err(error_text)?,
+        Some(keys) if is_complete => rekey_server_files(&Env::current(), dir, &keys).map_err(error_text)?,
         _ => Vec::new(),
     };
     db.close().map_err(error_text)?;
@@ -101,8 +101,8 @@ pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<()
     let is_protected = has_password(dir)?;
     let report = db.checkpoint(target).map_err(|error| error.to_string())?;
     if is_protected {
-        let record = DatasetRecord::restored(StdEnv.rand_u64(), Storage::Engine, true);
-        record.write(&StdEnv, &target.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+        let record = DatasetRecord::restored(Env::current().rand_u64(), Storage::Engine, true);
+        record.write(&Env::current(), &target.join(DATASET_FILE)).map_err(|error| error.to_string())?;
     }
     print_line(&format!("{}: {report}", target.display()))?;
     db.close().map_err(|error| error.to_string())
@@ -110,7 +110,7 @@ pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<()
 
 /// Returns whether `dir` belongs to a server that has a password.
 fn has_password(dir: &Path) -> Result<bool, String> {
-    let record = DatasetRecord::read(&StdEnv, &dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+    let record = DatasetRecord::read(&Env::current(), &dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
     Ok(record.is_some_and(|record| record.is_protected))
 }
 
@@ -186,11 +186,11 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     permissions::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
     #[cfg(target_os = "linux")]
-    if aidb_consensus::cluster::has_tables_of_node(&aidb_engine::env::StdEnv, dir) {
+    if aidb_consensus::cluster::has_tables_of_node(&Env::current(), dir) {
         return repair_node(dir, options);
     }
 
-    let has_lost = repair_directory(&StdEnv, dir, options, &mut |finding| {
+    let has_lost = repair_directory(&Env::current(), dir, options, &mut |finding| {
         print_line(&finding.to_string()).map_err(|error| aidb_engine::Error::invalid_argument(format_args!("{error}")))
     });
     match has_lost.map_err(|error| error.to_string())? {
@@ -201,7 +201,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
 
 #[cfg(target_os = "linux")]
 fn repair_node(dir: &Path, options: RepairOptions) -> Result<(), String> {
-    let report = aidb_consensus::cluster::repair_tables_of_node(&aidb_engine::env::StdEnv, dir, options);
+    let report = aidb_consensus::cluster::repair_tables_of_node(&Env::current(), dir, options);
     let report = report.map_err(|error| error.to_string())?;
     print_line(&report.to_string())?;
     if !report.loses_entries() {
@@ -250,8 +250,8 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
             list.problems.first().map_or(Ok(()), |error| Err(error.to_string()))
         }
         Backup::Verify { backups, keys, .. } => {
-            let report =
-                backup::verify_in(&StdEnv, backups, keys.ring()?.as_ref()).map_err(|error| error.to_string())?;
+            let report = backup::verify_in(&Env::current(), backups, keys.ring()?.as_ref())
+                .map_err(|error| error.to_string())?;
             if report.backups == 0 && report.problems.is_empty() {
                 return Err(format!("there are no backups in {}: is its volume mounted?", backups.display()));
             }
@@ -283,7 +283,8 @@ pub(crate) fn restore(
         return Err(format!("{} has no server backups: omit --compatible-with", backups.display()));
     }
     let report = permissions::create_with_permissions(target, keys, || {
-        backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref()).map_err(|error| error.to_string())
+        backup::restore_in(&Env::current(), backups, number, target, keys.ring()?.as_ref())
+            .map_err(|error| error.to_string())
     })?;
     print_line(&format!("{}: {report}", target.display()))
 }

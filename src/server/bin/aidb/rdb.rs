@@ -7,8 +7,8 @@ use crate::output::print_line;
 use crate::output::print_stderr;
 #[cfg(target_os = "linux")]
 use aidb_consensus::cluster;
-use aidb_engine::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb_engine::{DB, Options, Release, WriteBatch};
+use aidb_env::{Env, write_file_atomic};
 use aidb_redis::command::db::DatabaseSnapshot;
 use aidb_redis::command::dump::Saved;
 use aidb_redis::command::model::number::counted;
@@ -55,24 +55,20 @@ pub(crate) struct Data {
 /// Records that the disk engine in `dir` has a new dataset, which keeps the password of the previous one.
 fn record_import(dir: &Path) -> Result<(), String> {
     let path = dir.join(DATASET_FILE);
-    let previous = DatasetRecord::read(&StdEnv, &path).map_err(|error| error.to_string())?;
+    let previous = DatasetRecord::read(&Env::current(), &path).map_err(|error| error.to_string())?;
     let is_protected = previous.is_some_and(|previous| previous.is_protected);
     for name in [OLD_ID_FILE, OLD_RESTORE_FILE] {
         // Ignore the result: if one remains, the server only distrusts the record.
-        let _ = StdEnv.disk().remove(&dir.join(name));
+        let _ = Env::current().disk().remove(&dir.join(name));
     }
 
-    let record = DatasetRecord::restored(StdEnv.rand_u64(), Storage::Engine, is_protected);
-    record.write(&StdEnv, &path).map_err(|error| error.to_string())
+    let record = DatasetRecord::restored(Env::current().rand_u64(), Storage::Engine, is_protected);
+    record.write(&Env::current(), &path).map_err(|error| error.to_string())
 }
 
 impl Data {
     /// Opens the databases; creates a new directory only if `create` is set.
-    fn open(
-        &self,
-        create: bool,
-        compatible_with: Option<Release>,
-    ) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
+    fn open(&self, create: bool, compatible_with: Option<Release>) -> Result<(Arc<EngineStore>, Databases), String> {
         let dir = self.data_dir.display();
         if node_in(&self.data_dir, &self.keys).is_some() {
             return Err(format!("{dir} belongs to a cluster node: choose another --data-dir"));
@@ -82,7 +78,7 @@ impl Data {
             return Err(format!("{dir} has no server data: set --data-dir to the server's data directory"));
         }
 
-        check_repair_finished(&StdEnv, &self.data_dir).map_err(|error| error.to_string())?;
+        check_repair_finished(&Env::current(), &self.data_dir).map_err(|error| error.to_string())?;
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
@@ -132,7 +128,7 @@ fn error_rate(text: &str) -> Result<f64, &'static str> {
 
 impl Import {
     /// Opens or creates the databases, with the settings of the import.
-    fn open(&self) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
+    fn open(&self) -> Result<(Arc<EngineStore>, Databases), String> {
         let (store, databases) = self.data.open(true, self.compatible_with)?;
         let settings = databases.module_settings();
         settings.refuse_omissions(!self.allow_incomplete);
@@ -182,7 +178,8 @@ pub(crate) struct Export {
 
 /// Runs `fill` with a marker in `dir`, so that nothing opens the partial data if it fails or is interrupted.
 fn while_incomplete<T>(dir: &Path, fill: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    let disk = StdEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let marker = dir.join(INCOMPLETE);
     write_file_atomic(disk, &marker, b"An import into this directory did not finish.\n")
         .map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
@@ -193,7 +190,7 @@ fn while_incomplete<T>(dir: &Path, fill: impl FnOnce() -> Result<T, String>) -> 
     Ok(filled)
 }
 
-fn key_count(databases: &Databases<StdEnv>) -> u64 {
+fn key_count(databases: &Databases) -> u64 {
     (0..databases.count()).map(|db| databases.size(db).0).sum()
 }
 
@@ -218,13 +215,13 @@ fn roll_back(replayer: &mut impl Replay, libraries: &[Vec<u8>]) -> Result<(), St
 /// Imports a Redis AOF into a data directory without keys, and rolls back if a command fails.
 fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
-    let files = Files::find(&StdEnv, paths).map_err(|error| error.to_string())?;
+    let files = Files::find(&Env::current(), paths).map_err(|error| error.to_string())?;
     let (store, databases) = options.open()?;
     let keys = key_count(&databases);
     if keys > 0 {
         let refusal =
             format!("{} has {}: an AOF needs an empty --data-dir", data.data_dir.display(), counted(keys, "key"));
-        if !options.replace || files.paths(paths) != [StdEnv.disk().absolute(&options.file)] {
+        if !options.replace || files.paths(paths) != [Env::current().disk().absolute(&options.file)] {
             return Err(refusal);
         }
 
@@ -233,13 +230,13 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
             .map_err(|error| format!("{refusal}, unless it loads as an RDB file ({error})"));
     }
 
-    let libraries = databases.freeze(StdEnv.wall().millis()).and_then(|snapshot| snapshot.libraries());
+    let libraries = databases.freeze(Env::current().wall().millis()).and_then(|snapshot| snapshot.libraries());
     let libraries = libraries.map_err(|error| error.to_string())?;
-    let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
+    let mut replayer = Replayer::new(Env::current(), &databases, Env::current().wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = while_incomplete(&data.data_dir, || {
         let loaded = files.load(
-            &StdEnv,
+            &Env::current(),
             paths,
             TailPolicy { allow_torn: options.allow_incomplete, corrupt_bytes_limit: None },
             &mut replayer,
@@ -280,10 +277,10 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
     let file = &options.file;
-    let log = locate_log(&StdEnv, file).map_err(|error| error.to_string())?;
+    let log = locate_log(&Env::current(), file).map_err(|error| error.to_string())?;
     if file.is_file()
         && !options.allow_incomplete
-        && let Some(why) = objection_to_other_logs(StdEnv.disk(), file, "appendonlydir")
+        && let Some(why) = objection_to_other_logs(Env::current().disk(), file, "appendonlydir")
     {
         return Err(format!("{why}, or pass --allow-incomplete"));
     }
@@ -303,7 +300,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
 }
 
 /// Replaces the data with that of an RDB file.
-fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<StdEnv>) -> Result<(), String> {
+fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases) -> Result<(), String> {
     let Import { file, data, replace, .. } = options;
     let keys = key_count(databases);
     if keys > 0 && !replace {
@@ -317,8 +314,8 @@ fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<
         bar.set_length(all);
         bar.set_position(read);
     };
-    let context = Context { now_ms: StdEnv.wall().millis(), seed: StdEnv.rand_u64() };
-    let loaded = dump::load(&StdEnv, databases, file, context, progress);
+    let context = Context { now_ms: Env::current().wall().millis(), seed: Env::current().rand_u64() };
+    let loaded = dump::load(&Env::current(), databases, file, context, progress);
     if loaded.is_err() && keys == 0 {
         // The failed load was rolled back. Compact now to reclaim its space, because the process exits before
         // background compaction would. The load error is the one worth reporting.
@@ -356,7 +353,8 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     }
 
     let (store, databases) = data.open(false, None)?;
-    let record = DatasetRecord::read(&StdEnv, &data.data_dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
+    let record =
+        DatasetRecord::read(&Env::current(), &data.data_dir.join(DATASET_FILE)).map_err(|error| error.to_string())?;
     if record.is_some_and(|record| record.storage.is_memory()) {
         let dir = data.data_dir.display();
         return Err(format!(
@@ -364,7 +362,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
         ));
     }
 
-    let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
+    let snapshot = databases.freeze(Env::current().wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
     data.keys.warn_unencrypted(file);
     store.engine().close().map_err(|error| error.to_string())?;
@@ -376,9 +374,9 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
 fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let Export { file, with, partial, data } = options;
     let open = |dir: &Path| {
-        let node = cluster::find_node(&StdEnv, dir);
+        let node = cluster::find_node(&Env::current(), dir);
         let node = node.ok_or_else(|| format!("{} is not a cluster node's data directory", dir.display()))?;
-        cluster::Stopped::open(&StdEnv, &node, data.keys.options()?).map_err(|error| error.to_string())
+        cluster::Stopped::open(&Env::current(), &node, data.keys.options()?).map_err(|error| error.to_string())
     };
     let dirs = std::iter::once(dir).chain(with.iter().map(PathBuf::as_path));
     let nodes = dirs.map(open).collect::<Result<Vec<_>, _>>()?;
@@ -391,7 +389,8 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     for replica in cluster::Stopped::latest(&nodes).map_err(|error| error.to_string())? {
         last.push(replica.as_ref().map(|(_, entry)| entry.index));
         if let Some((store, _)) = replica {
-            snapshots.push(DatabaseSnapshot::of(store, StdEnv.wall().millis()).map_err(|error| error.to_string())?);
+            snapshots
+                .push(DatabaseSnapshot::of(store, Env::current().wall().millis()).map_err(|error| error.to_string())?);
         }
     }
     // The last group holds the function libraries, and has no slots.
@@ -431,8 +430,8 @@ fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> 
         bar.set_position(keys);
         Ok(())
     };
-    let saved =
-        dump::save(&StdEnv, &snapshots, file, SaveOptions::default(), progress).map_err(|error| error.to_string())?;
+    let saved = dump::save(&Env::current(), &snapshots, file, SaveOptions::default(), progress)
+        .map_err(|error| error.to_string())?;
     bar.finish_and_clear();
     Ok(saved)
 }

@@ -5,9 +5,9 @@ use crate::keys::KeyFile;
 use crate::output::{print_line, print_stderr};
 use crate::rdb::bar;
 use crate::signals;
-use aidb_engine::env::{Disk, Env, StdDisk, StdEnv};
 use aidb_engine::log::sealed::format::seal;
 use aidb_engine::{Error, ErrorKind, Result};
+use aidb_env::Env;
 use aidb_redis::command::model::number::counted;
 use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, Storage};
 use aidb_redis::repository::format::BackupManifest;
@@ -27,12 +27,14 @@ use tempfile::{Builder, TempDir};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens the server backup repository at `location`, or returns `None` if there is none.
-pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
-    let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
+pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository>, String> {
+    let Some(location) = location.to_str().filter(|location| is_repository(&Env::current(), location)) else {
+        return Ok(None);
+    };
     crate::permissions::restrict();
     // Enable logging so that the operator can see why a command is waiting for the bucket.
     crate::output::show_warnings();
-    Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(error_text)
+    Repository::connect(Env::current(), location, keys.ring()?, || false).map(Some).map_err(error_text)
 }
 
 fn error_text(error: Error) -> String {
@@ -44,7 +46,7 @@ fn creation_time(manifest: &BackupManifest) -> String {
     time(manifest.created_ms.saturating_mul(1000))
 }
 
-pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
+pub(crate) fn list(repository: &Repository) -> Result<(), String> {
     let mut outcome = Ok(());
     for ListedBackup { number, manifest, is_sound } in repository.catalog().map_err(error_text)? {
         match manifest {
@@ -60,7 +62,7 @@ pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
     outcome
 }
 
-pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), String> {
+pub(crate) fn purge(repository: &Repository, keep: usize) -> Result<(), String> {
     let removed = repository.purge(keep, None).map_err(error_text)?;
     print_line(&format!("removed {}", counted(removed as u64, "backup")))
 }
@@ -79,7 +81,7 @@ fn create_scratch() -> Result<TempDir, String> {
     created.map_err(|error| format!("cannot create a directory in {}: {error}; see TMPDIR", temp_root.display()))
 }
 
-pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
+pub(crate) fn verify(repository: &Repository, number: Option<u64>) -> Result<(), String> {
     let backup = repository.backup(number).map_err(error_text)?;
     let scratch = create_scratch()?;
     signals::exit_on_signal(Some(scratch.path().to_owned()))?;
@@ -93,7 +95,7 @@ pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Re
 
 /// Restores a backup into a data directory for a standalone server.
 pub(crate) fn restore(
-    repository: &Repository<StdEnv>,
+    repository: &Repository,
     number: Option<u64>,
     compatible_with: Option<aidb_engine::Release>,
     dir: &Path,
@@ -107,7 +109,7 @@ pub(crate) fn restore(
     let mut settings = restored_settings(&backup.manifest);
     let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
     let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
-    let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
+    let origin = format!("{:016x}\n", manifest.related_origin(Env::current().rand_u64()));
     let (history, rules) = split_history(&backup.users);
     if manifest.is_of_memory() && keys.key_file.is_some() {
         return Err("--key-file: this is a backup of the memory engine, whose files cannot be encrypted".to_owned());
@@ -116,18 +118,21 @@ pub(crate) fn restore(
     let storage = if manifest.is_of_memory() { Storage::Rdb } else { Storage::Engine };
     let mut plan = RestorePlan {
         compatible_with,
-        dir: &StdDisk.absolute(dir),
+        dir: &Env::current().disk().absolute(dir),
         dump: manifest.is_of_memory().then(|| settings.get("dbfilename").map_or(DUMP_FILE, String::as_str)),
         files: vec![
             (&users, rules.to_vec()),
             (SETTINGS_FILE, (UNUSED_LINE.to_owned() + &lines).into()),
             (ORIGIN_FILE, origin.into()),
-            (DATASET_FILE, DatasetRecord::restored(StdEnv.rand_u64(), storage, protects_default_user(rules)).encode()),
+            (
+                DATASET_FILE,
+                DatasetRecord::restored(Env::current().rand_u64(), storage, protects_default_user(rules)).encode(),
+            ),
         ],
         allows_others: false,
     };
     if let Some(history) = history {
-        plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, keys.ring()?.as_ref(), history)));
+        plan.files.push((PASSWORD_HISTORY_FILE, seal(&Env::current(), keys.ring()?.as_ref(), history)));
     }
 
     let expired = with_progress("restored", |progress| backup.restore(&plan, progress)).map_err(error_text)?;
@@ -188,12 +193,13 @@ fn shell_quote(value: &str) -> String {
 /// Runs `work` with a progress bar on a terminal, or with periodic progress lines otherwise.
 fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
     let bar = bar("{percent}%", 100);
-    let mut last_report = (StdEnv.now(), 0);
+    let mut last_report = (Env::current().now(), 0);
     let result = work(&mut |done, total| {
         let percent = done * 100 / total.max(1);
         bar.set_position(percent);
-        if bar.is_hidden() && percent != last_report.1 && StdEnv.now().since(last_report.0) >= PROGRESS_INTERVAL {
-            last_report = (StdEnv.now(), percent);
+        if bar.is_hidden() && percent != last_report.1 && Env::current().now().since(last_report.0) >= PROGRESS_INTERVAL
+        {
+            last_report = (Env::current().now(), percent);
             print_stderr(format_args!("aidb: {percent}% {verb}"));
         }
     });

@@ -1,7 +1,7 @@
 //! [`ServerKeys`]: lets `aidb get` and `aidb scan` read a server's keys as Redis clients see them.
 
 use aidb_engine::ReadOnly;
-use aidb_engine::env::{Env, StdEnv};
+use aidb_env::Env;
 use aidb_redis::command::db::DatabaseSnapshot;
 use aidb_redis::command::db::format::LAYOUT_KEY;
 use aidb_redis::command::format::Kind;
@@ -48,7 +48,7 @@ impl ServerKeys {
         if raw || !view.contains_key(LAYOUT_KEY).is_ok_and(|has| has) {
             return Ok(None);
         }
-        let snapshot = DatabaseSnapshot::of(Arc::new(StoppedEngine(view.clone())), StdEnv.wall().millis());
+        let snapshot = DatabaseSnapshot::of(Arc::new(StoppedEngine(view.clone())), Env::current().wall().millis());
         let snapshot = snapshot.map_err(|error| format!("{error}; --raw reads the records"))?;
         match snapshot.sizes().count() {
             count if db < count => Ok(Some(ServerKeys { snapshot, db })),

@@ -10,11 +10,11 @@ mod lua_strings;
 mod realloc;
 mod title;
 
+use aidb_env::Env;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use aidb_engine::env::StdEnv;
 use aikv as server;
 use aikv::flags::{Invocation, parse, without_secrets};
 
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         );
     }
 
-    let outcome = match parse(&StdEnv, &arguments, &variables) {
+    let outcome = match parse(&Env::current(), &arguments, &variables) {
         Ok(Invocation::Print(text)) => {
             let _ = write!(std::io::stdout(), "{text}");
             return ExitCode::SUCCESS;

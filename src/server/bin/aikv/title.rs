@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
+use aidb_env::{Env, OpenMode};
 
 /// Index of `arg_start` in `/proc/self/stat`, counting the fields after the program name. `arg_end` is the next field.
 /// See proc_pid_stat(5).
@@ -14,7 +14,8 @@ const ARG_START_FIELD: usize = 45;
 
 /// Overwrites the arguments that follow the program name. The new arguments must fit in the original space.
 pub(crate) fn show_only(arguments: &[String]) -> io::Result<()> {
-    let disk = StdEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let mut stat = [0; 4096];
     let read = disk.open(Path::new("/proc/self/stat"), OpenMode::Read)?.read_at(&mut stat, 0)?;
     let (start, end) = argv_range(&String::from_utf8_lossy(&stat[..read])).ok_or(io::ErrorKind::Unsupported)?;

@@ -11,13 +11,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clustering::node::Cluster;
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, Mutex, sleep, timeout};
 use crate::storage::save::View;
 use aidb_consensus::cluster::cut::{CutId, MARK_TIME};
 use aidb_consensus::cluster::frames::request::format::{Outcome, RequestKind};
 use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::tasks::{sleep, timeout};
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
-use aidb_engine::env::{Env, Mono, NodeId};
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono, NodeId};
 use aidb_redis::command::db::DatabaseSnapshot;
 use aidb_redis::persistence::rdb::SaveOptions;
 
@@ -51,7 +52,7 @@ pub(crate) struct CutState {
 impl CutState {
     fn note(&self, cut: CutId, node: NodeId, groups: Vec<usize>) {
         // Ignore markers that miss the deadline, because another group may already have released its replies.
-        let is_current = |(id, until, _): &&mut (CutId, Mono, Markers)| *id == cut && HostEnv.now() < *until;
+        let is_current = |(id, until, _): &&mut (CutId, Mono, Markers)| *id == cut && Env::current().now() < *until;
         if let Some((.., marked)) = self.marked.lock().as_mut().filter(is_current) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
@@ -69,7 +70,7 @@ impl CutState {
 fn random_cut_id() -> CutId {
     let mut id = Vec::new();
     for _ in 0..2 {
-        put_u64(&mut id, HostEnv.rand_u64());
+        put_u64(&mut id, Env::current().rand_u64());
     }
     id.try_into().expect("16 bytes")
 }
@@ -122,7 +123,7 @@ impl Cluster {
             released.as_mut().enable();
             if let Some(until) = held() {
                 // Ignore the result: the loop rechecks the condition.
-                let _ = timeout(until.since(HostEnv.now()), released).await;
+                let _ = timeout(until.since(Env::current().now()), released).await;
             }
         }
     }
@@ -142,14 +143,14 @@ impl Cluster {
 
             let id = random_cut_id();
             let broadcast = self.connect_for(id).await;
-            let started = HostEnv.now();
+            let started = Env::current().now();
             self.node.want_cut(id);
             let markers = self.mark(id, &broadcast).await;
             broadcast(RELEASE);
             self.release_replies(id);
             let mut view = None;
             if let Some(markers) = markers {
-                let held = HostEnv.now().since(started).as_secs_f64() * 1000.0;
+                let held = Env::current().now().since(started).as_secs_f64() * 1000.0;
                 tracing::info!(replies_held_ms = %format!("{held:.1}"), "took a consistent cut of all slot groups");
                 view = Some(self.view(id, markers, options).await);
             }
@@ -196,7 +197,7 @@ impl Cluster {
     async fn mark(&self, id: CutId, broadcast: &(impl Fn(u8) + Sync)) -> Option<Markers> {
         let cut_state = self.cut_state.clone();
         let local_id = self.number;
-        *cut_state.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
+        *cut_state.marked.lock() = Some((id, Env::current().now().after(MARK_TIME), Markers::new()));
         broadcast(MARK);
         self.node.mark_cut(id, move |groups| cut_state.note(id, local_id, groups));
         let all = async {
@@ -215,10 +216,10 @@ impl Cluster {
     async fn view(&self, id: CutId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
         // Include the meta group, which stores the function libraries.
         let mut stores = vec![self.node.store(self.meta_group()).applied_data()];
-        let until = HostEnv.now().after(CATCH_UP_TIMEOUT);
+        let until = Env::current().now().after(CATCH_UP_TIMEOUT);
         loop {
             missing.retain(|group, _| self.node.take_cut(id, *group).map(|store| stores.push(store)).is_none());
-            if HostEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
+            if Env::current().now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
                 break;
             }
             sleep(CHECK_INTERVAL).await;

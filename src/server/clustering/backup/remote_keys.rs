@@ -17,12 +17,12 @@ use super::cut::{decode_groups, encode_groups};
 use crate::clients::snapshot_hold::ExportHold;
 use crate::clustering::node::Cluster;
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Runtime};
 use aidb_consensus::cluster::cut::CutId;
 use aidb_consensus::cluster::frames::request::format::{KeysReply, Outcome, RequestKind};
 use aidb_consensus::membership::bus::request::Requester;
+use aidb_consensus::runtime::Runtime;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, NodeId};
+use aidb_env::{Env, NodeId};
 use aidb_redis::command::db::DatabaseSnapshot;
 use aidb_redis::command::dump::{KeySummary, RemoteKeys, encode_keys};
 use aidb_redis::command::store::Store;
@@ -35,8 +35,8 @@ const PART_BYTES: usize = 1 << 20;
 pub(super) struct NodeKeys {
     address: String,
     summary: KeySummary,
-    requester: Requester<HostEnv>,
-    runtime: Host,
+    requester: Requester,
+    runtime: Runtime,
 }
 
 /// Extracts the payload from a reply sent by the node at `address`.
@@ -84,7 +84,7 @@ impl Cluster {
             return Err(failure!("unexpected reply from {address}"));
         };
         let summary = KeySummary { keys, expires, expires_fields };
-        Ok(NodeKeys { address, summary, requester, runtime: Host::current() })
+        Ok(NodeKeys { address, summary, requester, runtime: Runtime::current() })
     }
 
     /// Streams the requested groups' keys to the node that is saving.
@@ -96,7 +96,7 @@ impl Cluster {
         });
         let now_ms = self.now_ms();
         let replies = to.clone();
-        let runtime = Host::current();
+        let runtime = Runtime::current();
         let hold = self.parts.clients.hold_export();
         let reply = move |outcome| {
             // A refusal is sent after the snapshots have been released.
@@ -117,7 +117,7 @@ impl Cluster {
                     let _ = reply(Outcome::Refused(error.to_string()));
                 }
             };
-            HostEnv.spawn("aikv-save-keys", send).map_err(|error| format!("it cannot start a thread: {error}"))
+            Env::current().spawn("aikv-save-keys", send).map_err(|error| format!("it cannot start a thread: {error}"))
         });
         if let Some(why) = started.err() {
             let _ = to.send(Outcome::Refused(why)).await;
@@ -143,7 +143,7 @@ fn encode(
         }
         Ok(())
     };
-    let (last, keys) = encode_keys::<HostEnv>(&snapshots, options, Box::new(send_bytes.clone()))?;
+    let (last, keys) = encode_keys(&snapshots, options, Box::new(send_bytes.clone()))?;
     send_bytes(&last)?;
     send(KeysReply::End(keys))
 }

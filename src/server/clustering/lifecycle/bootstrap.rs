@@ -23,7 +23,6 @@ use crate::clustering::node::Cluster;
 use crate::clustering::{Guard, NodeDir, Sockets};
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, TcpStream, timeout};
 use crate::table::CommandTable;
 use aidb_consensus::cluster::frames::format::FrameKind;
 use aidb_consensus::cluster::frames::request::format::{Outcome, RequestKind};
@@ -36,7 +35,9 @@ use aidb_consensus::membership::join::{Applicant, read_application};
 use aidb_consensus::membership::node_list::Admission;
 use aidb_consensus::membership::{NodeSettings, Program, join};
 use aidb_consensus::runtime::Listener;
-use aidb_engine::env::NodeId;
+use aidb_consensus::runtime::Stream;
+use aidb_consensus::runtime::tasks::timeout;
+use aidb_env::NodeId;
 
 /// What an idle server does after handling a request.
 enum NextStep {
@@ -127,22 +128,22 @@ impl BootstrapListener {
 
 /// Answers another server's request. `seed` is the server that this one is currently trying to join.
 async fn answer_request(
-    applicant: &Applicant<'_, HostEnv>,
+    applicant: &Applicant<'_>,
     config: &Config,
     seed: Option<&ListedNode>,
     listener: &Sockets,
-    (stream, from): (TcpStream, SocketAddr),
+    (stream, from): (Stream, SocketAddr),
 ) -> io::Result<NextStep> {
     let local_ip = listener.address_of(&stream)?.ip();
     let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
-    let other = read_hello::<HostEnv>(&mut wire).await?;
+    let other = read_hello(&mut wire).await?;
     let is_trusted =
         !applicant.guard.accepts_plain() || applicant.passwords.admit(&other.hello, &other.credentials.proofs);
     let mut own = applicant.hello();
     own.credentials.proofs.clear();
     write_frame(&mut wire, FrameKind::Hello, &own.encode()).await?;
     wire.flush().await?;
-    let (kind, data) = timeout(HELLO_TIME, read_request::<HostEnv>(&mut wire)).await??;
+    let (kind, data) = timeout(HELLO_TIME, read_request(&mut wire)).await??;
     let address_for = |other: ListedNode| {
         let own = config.own_address(local_ip)?;
         applicant.check_reach(&own, &other).map(|()| own)

@@ -32,7 +32,6 @@ use crate::config::external::keys;
 use crate::config::security::Confirmation;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Runtime, run_blocking};
 use crate::storage::dataset::has_keys;
 use crate::storage::opening::engine_options;
 use crate::table::CommandTable;
@@ -44,9 +43,11 @@ use aidb_consensus::membership::NodeSettings;
 use aidb_consensus::membership::node_dir::NodeFile;
 use aidb_consensus::membership::node_list::NodeList;
 use aidb_consensus::raft::NodeConfig;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::{Disk, Env, NodeId};
-use aidb_engine::lsm::{Engine, WriteBatch};
+use aidb_engine::lsm::{DB, WriteBatch};
+use aidb_env::{DirLock, Env, NodeId};
 use aidb_redis::command::db::format::function_keys;
 use aidb_redis::command::db::{Common, DatabaseSnapshot};
 use aidb_redis::command::dump::{Loaded, Source};
@@ -70,11 +71,11 @@ const DATABASES_MIN: usize = 16;
 enum LoadSource {
     File(PathBuf),
     /// A backup, and the backup origin (writer ID) that the new cluster will use.
-    Backup(Box<OpenBackup<HostEnv>>, u64),
+    Backup(Box<OpenBackup>, u64),
     Databases {
         snapshot: DatabaseSnapshot,
         /// Prevents a server from starting in the source directory during the load.
-        _lock: Option<<<HostEnv as Env>::Disk as Disk>::DirLock>,
+        _lock: Option<DirLock>,
     },
 }
 
@@ -146,8 +147,8 @@ fn restore(
     let target = config.value(setting::BACKUP_TARGET);
     let guard = guard_of(config)?;
     let applicant = applicant(commands, config, &guard)?;
-    let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_data_at(members.node(node))));
-    let repository = Repository::connect(HostEnv, &target, keys(&HostEnv, &config.key_file)?, || false)?;
+    let ask = |node| run_blocking(|| Runtime::current().block_on(applicant.has_data_at(members.node(node))));
+    let repository = Repository::connect(Env::current(), &target, keys(&Env::current(), &config.key_file)?, || false)?;
     let mut has_warned = false;
 
     loop {
@@ -166,7 +167,7 @@ fn restore(
                 "the restore waits for all other nodes, which may have newer data: start the missing node"
             );
         }
-        run_blocking(|| HostEnv.sleep(POLL_INTERVAL));
+        run_blocking(|| Env::current().sleep(POLL_INTERVAL));
     }
 
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
@@ -176,7 +177,7 @@ fn restore(
     };
     let backup = repository.backup(Some(number))?;
     tracing::info!(backup = %backup.manifest, "all nodes are empty: restoring a backup");
-    let origin = backup.manifest.related_origin(HostEnv.rand_u64());
+    let origin = backup.manifest.related_origin(Env::current().rand_u64());
     bootstrap_from(config, members, &target, LoadSource::Backup(Box::new(backup), origin), progress)
 }
 
@@ -194,12 +195,13 @@ fn bootstrap_from(
 
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
-    let bootstrap = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
+    let bootstrap = Bootstrap::begin(Env::current(), &new, engine_options(&Env::current(), config)?, groups + 1)?;
     let loaded = load_groups(config, &bootstrap, groups, &source, progress)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
     bootstrap.finish(member)?;
-    let renamed = HostEnv.disk().rename(&new, &dir).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir));
+    let renamed =
+        Env::current().disk().rename(&new, &dir).and_then(|()| Env::current().disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
     tracing::info!(keys = %loaded.keys, expired = %loaded.expired, source = %name, "loaded the initial cluster data");
     Ok(())
@@ -208,7 +210,7 @@ fn bootstrap_from(
 /// Distributes the data in `source` across the slot groups.
 fn load_groups(
     config: &Config,
-    bootstrap: &Bootstrap<HostEnv>,
+    bootstrap: &Bootstrap,
     groups: usize,
     source: &LoadSource,
     progress: Progress<'_>,
@@ -216,15 +218,15 @@ fn load_groups(
     let common = Arc::<Common>::default();
     let count = if groups > 1 { 1 } else { config.databases };
     let open = |group| Databases::open_part(bootstrap.store(group), count, common.clone(), slots_of(group, groups));
-    let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
+    let databases: Vec<Databases> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     for (setting, limit) in setting::LIMITS {
         limits.set(*limit, config.value(*setting));
     }
 
     configure_modules(config, databases[0].module_settings());
-    let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
-    let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
+    let context = Context { now_ms: Env::current().wall().millis(), seed: Env::current().rand_u64() };
+    let mut load = |source| dump::load_parts(&Env::current(), &databases, source, context, progress);
     let loaded = match source {
         LoadSource::File(path) => load(Source::File(path))?,
         LoadSource::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
@@ -259,15 +261,17 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 
 /// Detects what kind of source `path` is, and opens it for reading.
 fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
-    let disk = HostEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let name = path.display();
     let has_engine = exists(disk, &path.join("CURRENT"))?;
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
-    if is_repository(&HostEnv, &name.to_string()) && !has_engine {
-        let repository = Repository::connect(HostEnv, &name.to_string(), keys(&HostEnv, &config.key_file)?, || false)?;
+    if is_repository(&Env::current(), &name.to_string()) && !has_engine {
+        let repository =
+            Repository::connect(Env::current(), &name.to_string(), keys(&Env::current(), &config.key_file)?, || false)?;
         let choose = || repository.choose()?.number("Choose one with --cluster-load-backup N");
         let backup = repository.backup(if number.is_some() { number } else { choose()? })?;
-        let origin = backup.manifest.related_origin(HostEnv.rand_u64());
+        let origin = backup.manifest.related_origin(Env::current().rand_u64());
         tracing::info!(backup = %backup.manifest, "cluster-load: reading a backup");
         return Ok(LoadSource::Backup(Box::new(backup), origin));
     }
@@ -278,7 +282,7 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if list(disk, path)?.is_none() {
         return open_file(config, path);
     }
-    if !has_engine && let Some(paths) = locate_log(&HostEnv, path)? {
+    if !has_engine && let Some(paths) = locate_log(&Env::current(), path)? {
         return replay_aof(config, &paths);
     }
 
@@ -302,7 +306,7 @@ fn check_password(commands: &'static CommandTable, config: &Config, path: &Path)
     let mut was_protected = false;
     for dir in path.ancestors().take(2) {
         was_protected |=
-            DatasetRecord::read(&HostEnv, &dir.join(DATASET_FILE))?.is_some_and(|record| record.is_protected);
+            DatasetRecord::read(&Env::current(), &dir.join(DATASET_FILE))?.is_some_and(|record| record.is_protected);
     }
 
     let users = with_default(auth::file::at_start(commands, config)?, config.requirepass.reveal());
@@ -314,13 +318,13 @@ fn check_password(commands: &'static CommandTable, config: &Config, path: &Path)
 
 /// Opens the RDB file, single-file AOF or manifest that the operator has named.
 fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
-    if !exists(HostEnv.disk(), path)? {
+    if !exists(Env::current().disk(), path)? {
         return Err(failure!("{}: no such file or directory", path.display()));
     }
 
-    let log = locate_log(&HostEnv, path)?;
+    let log = locate_log(&Env::current(), path)?;
     if !config.confirms(Confirmation::IncompleteLoad)
-        && let Some(why) = objection_to_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME))
+        && let Some(why) = objection_to_other_logs(Env::current().disk(), path, &config.value(setting::APPENDDIRNAME))
     {
         return Err(failure!("{why}, or pass `--confirm incomplete-load`"));
     }
@@ -329,7 +333,8 @@ fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
 
 /// Opens the only RDB file or AOF in a server's data directory.
 fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
-    let disk = HostEnv.disk();
+    let env = Env::current();
+    let disk = env.disk();
     let dir_name = config.value(setting::APPENDDIRNAME);
     let file_name = config.value(setting::APPENDFILENAME);
     let log_dir = dir.join(&dir_name);
@@ -378,7 +383,7 @@ fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, S
         [only] if *only == single_file => {
             replay_aof(config, &LogPaths { data_dir: disk.absolute(dir), dir_name: String::new(), file_name })
         }
-        [only] if only.starts_with(&log_dir) => match locate_log(&HostEnv, &log_dir)? {
+        [only] if only.starts_with(&log_dir) => match locate_log(&Env::current(), &log_dir)? {
             Some(paths) => replay_aof(config, &paths),
             None => Err(failure!("{} has no AOF manifest: restore it from a backup", log_dir.display())),
         },
@@ -392,7 +397,7 @@ fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, S
 /// Opens a stopped server's on-disk engine read-only.
 fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     let name = dir.display();
-    let lock = match HostEnv.disk().lock_dir(dir) {
+    let lock = match Env::current().disk().lock_dir(dir) {
         Ok(lock) => Some(lock),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             return Err(failure!("{name} is in use by another process: stop that server first"));
@@ -401,9 +406,9 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
         Err(_) => None,
     };
 
-    let opened = Engine::open_read_only_in(HostEnv, dir, engine_options(&HostEnv, config)?);
+    let opened = DB::open_read_only_in(Env::current(), dir, engine_options(&Env::current(), config)?);
     let snapshot =
-        opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), HostEnv.wall().millis()));
+        opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), Env::current().wall().millis()));
     let snapshot = snapshot.map_err(|error| match error.kind() {
         ErrorKind::Key => format!("{error}; set key-file to the encryption key file"),
         _ => format!("cannot read {name}: {error}"),
@@ -415,11 +420,11 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
 /// Fails if the disk engine in `dir` would hide RDB or AOF files. `SAVE` and `aidb import` leave outdated ones behind.
 fn check_memory_engine_files(config: &Config, dir: &Path) -> Result<(), ServerError> {
     let source = Config { engine: EngineKind::Memory, data_dir: dir.to_path_buf(), ..config.clone() };
-    if !source.has_data() && logs_in(HostEnv.disk(), dir, &config.value(setting::APPENDDIRNAME))?.is_empty() {
+    if !source.has_data() && logs_in(Env::current().disk(), dir, &config.value(setting::APPENDDIRNAME))?.is_empty() {
         return Ok(());
     }
 
-    let storage = DatasetRecord::read(&HostEnv, &dir.join(DATASET_FILE))?.map(|record| record.storage);
+    let storage = DatasetRecord::read(&Env::current(), &dir.join(DATASET_FILE))?.map(|record| record.storage);
     let dir = dir.display();
     if !has_keys(&source) {
         return Err(failure!("{dir} has RDB or AOF files next to an empty disk engine: specify which file to load"));
@@ -441,17 +446,17 @@ fn configure_modules(config: &Config, modules: &ModuleSettings) {
 /// Replays an AOF into memory.
 fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerError> {
     let loaded = (|| {
-        let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), config.databases.max(DATABASES_MIN))?;
+        let databases = Databases::open(Arc::new(MemoryStore::new()), config.databases.max(DATABASES_MIN))?;
         configure_modules(config, databases.module_settings());
-        let now_ms = HostEnv.wall().millis();
-        let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
+        let now_ms = Env::current().wall().millis();
+        let mut replayer = Replayer::new(Env::current(), &databases, now_ms);
         replayer.set_strict(true);
         let corrupt_bytes_limit = Some(config.value(setting::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE));
         // A copy that was cut short looks like a log that a crash has torn.
         let allow_torn =
             config.given(setting::AOF_LOAD_TRUNCATED).unwrap_or(config.confirms(Confirmation::IncompleteLoad));
-        let loaded = Files::find(&HostEnv, paths)?.load(
-            &HostEnv,
+        let loaded = Files::find(&Env::current(), paths)?.load(
+            &Env::current(),
             paths,
             TailPolicy { allow_torn, corrupt_bytes_limit },
             &mut replayer,
@@ -472,14 +477,14 @@ fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::write_file_atomic;
     use aidb_engine::lsm::Options;
+    use aidb_env::write_file_atomic;
 
     #[test]
     fn an_empty_disk_engine_does_not_hide_an_rdb_file() {
         let dir = tempfile::tempdir().unwrap();
-        Engine::open_in(HostEnv, dir.path(), Options::default()).unwrap().close().unwrap();
-        write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        DB::open_in(Env::current(), dir.path(), Options::default()).unwrap().close().unwrap();
+        write_file_atomic(Env::current().disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
 
         let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("specify which file"), "{refusal}");
@@ -489,7 +494,7 @@ mod tests {
     fn an_rdb_file_does_not_hide_an_aof_with_another_name() {
         let dir = tempfile::tempdir().unwrap();
         for (name, is_ambiguous) in [("dump.rdb", false), ("temp-rewriteaof-7.aof", false), ("6379.aof", true)] {
-            write_file_atomic(HostEnv.disk(), &dir.path().join(name), b"REDIS0011").unwrap();
+            write_file_atomic(Env::current().disk(), &dir.path().join(name), b"REDIS0011").unwrap();
             assert_eq!(open(&Config::default(), dir.path()).is_err(), is_ambiguous, "{name}");
         }
     }
@@ -500,9 +505,10 @@ mod tests {
         for (log_dir, name) in [("appendonlydir", "appendonly.aof"), ("other", "orders.aof")] {
             let log_dir = dir.path().join(log_dir);
             let manifest = format!("file {name}.1.incr.aof seq 1 type i\n");
-            HostEnv.disk().create_dir_all(&log_dir).unwrap();
-            write_file_atomic(HostEnv.disk(), &log_dir.join(format!("{name}.1.incr.aof")), b"").unwrap();
-            write_file_atomic(HostEnv.disk(), &log_dir.join(format!("{name}.manifest")), manifest.as_bytes()).unwrap();
+            Env::current().disk().create_dir_all(&log_dir).unwrap();
+            write_file_atomic(Env::current().disk(), &log_dir.join(format!("{name}.1.incr.aof")), b"").unwrap();
+            write_file_atomic(Env::current().disk(), &log_dir.join(format!("{name}.manifest")), manifest.as_bytes())
+                .unwrap();
         }
 
         let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
@@ -513,11 +519,12 @@ mod tests {
     #[test]
     fn an_rdb_file_does_not_hide_an_aof_without_a_manifest() {
         let dir = tempfile::tempdir().unwrap();
-        HostEnv.disk().create_dir_all(&dir.path().join("appendonlydir")).unwrap();
-        write_file_atomic(HostEnv.disk(), &dir.path().join("appendonlydir/appendonly.aof.2.incr.aof"), b"*").unwrap();
+        Env::current().disk().create_dir_all(&dir.path().join("appendonlydir")).unwrap();
+        write_file_atomic(Env::current().disk(), &dir.path().join("appendonlydir/appendonly.aof.2.incr.aof"), b"*")
+            .unwrap();
         assert!(Config { data_dir: dir.path().to_owned(), ..Config::default() }.has_aof());
 
-        write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        write_file_atomic(Env::current().disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
         let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("2.incr.aof"), "{refusal}");
     }
@@ -527,7 +534,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("appendonly.aof");
         let commands = b"*2\r\n$6\r\nSELECT\r\n$2\r\n20\r\n*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n";
-        write_file_atomic(HostEnv.disk(), &log, commands).unwrap();
+        write_file_atomic(Env::current().disk(), &log, commands).unwrap();
 
         assert!(open(&Config::default(), &log).is_err());
         assert_eq!(open(&Config { databases: 32, ..Config::default() }, &log).map(drop), Ok(()));

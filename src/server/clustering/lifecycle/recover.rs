@@ -7,11 +7,11 @@ use crate::clustering::NodeDir;
 use crate::clustering::node::{Cluster, groups_in};
 use crate::config::{Config, setting};
 use crate::error::ServerError;
-use crate::host::HostEnv;
 use crate::storage::opening::engine_options;
 use crate::table::CommandTable;
 use aidb_consensus::membership::recovery::Recovery;
 use aidb_consensus::membership::{NodeSettings, recovery};
+use aidb_env::Env;
 use aidb_redis::command::db::recount_copy;
 use aidb_redis::command::repair::repair_copy;
 
@@ -37,7 +37,7 @@ impl Cluster {
         let recovery = Recovery {
             dir: &dir,
             others: others.split(',').filter(|other| !other.is_empty()).map(PathBuf::from).collect(),
-            options: engine_options(&HostEnv, config)?,
+            options: engine_options(&Env::current(), config)?,
             members,
             log_bytes: config.value(setting::CLUSTER_LOG_BYTES),
             applicant: &applicant(commands, config, &guard)?,
@@ -47,7 +47,7 @@ impl Cluster {
                 repair_copy(store)?;
             }
             // Recount, because `aidb repair` may have dropped some of the survivor's keys.
-            recount_copy(&HostEnv, store).map(|_| None)
+            recount_copy(&Env::current(), store).map(|_| None)
         })
     }
 }

@@ -8,7 +8,7 @@ use aidb_consensus::cluster::frames::request::format::{Outcome, RequestKind};
 use aidb_consensus::membership::address::ListedNode;
 use aidb_consensus::membership::bus::transport::reason;
 use aidb_consensus::membership::changes::Unanswered;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 impl Cluster {
     /// Changes the metadata and blocks until this node has applied the change. Sets `is_in_doubt` if a failed attempt

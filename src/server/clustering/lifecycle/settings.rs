@@ -18,7 +18,6 @@ use crate::clustering::{Cluster, Guard, NodeDir};
 use crate::config::value::Setting;
 use crate::config::{Config, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
 use crate::table::CommandTable;
 use crate::user::set::{UserSet, admin_hashes, with_default};
 use aidb_consensus::membership::address::{ListedNode, PORT_OFFSET, bind_ip, parse_nodes};
@@ -27,7 +26,9 @@ use aidb_consensus::membership::bus::passwords::Passwords;
 use aidb_consensus::membership::join::Applicant;
 use aidb_consensus::membership::node_list::{Admission, NodeList};
 use aidb_consensus::membership::{NodeSettings, Program};
-use aidb_engine::env::{Env, NodeId};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, sleep, unblock};
+use aidb_env::{NodeId, hooks};
 
 /// How long to wait for a listed name to resolve to this machine. The shorter timeout applies when the other nodes have
 /// already formed a cluster.
@@ -39,7 +40,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the number of slot groups in a sharded cluster.
 pub(crate) fn many_groups() -> usize {
-    HostEnv.limit("cluster_groups", 32) as usize
+    hooks::limit("cluster_groups", 32) as usize
 }
 
 /// Name resolution and local address checks, replaceable in tests.
@@ -52,7 +53,7 @@ struct Machine<'m> {
 
 /// Resolves a host name. May block.
 fn look_up(host: &str) -> Vec<IpAddr> {
-    Host::look_up(host).unwrap_or_default()
+    Runtime::look_up(host).unwrap_or_default()
 }
 
 /// Returns the port at which clients reach this node.
@@ -113,7 +114,7 @@ fn has_host(address: &ListedNode, config: &Config) -> bool {
     let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
         .map(|name| config.value(name).to_lowercase());
     let listens = |ip: IpAddr| bound_ips(config).any(|bound| bound == ip || bound.is_unspecified());
-    announced.contains(&address.host) || address.ip().is_some_and(|ip| listens(ip) && Host::has_address(ip))
+    announced.contains(&address.host) || address.ip().is_some_and(|ip| listens(ip) && Runtime::has_address(ip))
 }
 
 fn initial_node_list(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
@@ -144,7 +145,7 @@ pub(super) fn applicant<'g>(
     commands: &'static CommandTable,
     config: &Config,
     guard: &'g Guard,
-) -> Result<Applicant<'g, HostEnv>, ServerError> {
+) -> Result<Applicant<'g>, ServerError> {
     Ok(Applicant::new(Arc::new(config.clone()), guard, passwords_at_start(commands, config)?))
 }
 
@@ -175,7 +176,7 @@ impl NodeSettings for Config {
         if nodes.is_empty() {
             return Ok(None);
         }
-        let own = find_own_entry(&nodes, self, &Machine { resolve: &look_up, is_local_ip: &Host::has_address });
+        let own = find_own_entry(&nodes, self, &Machine { resolve: &look_up, is_local_ip: &Runtime::has_address });
         Ok(Some(initial_node_list(nodes, own.map_err(|why| why.about("cluster-nodes"))?)))
     }
 

@@ -11,7 +11,7 @@ use crate::config::parameters::Parameter;
 use crate::config::setting;
 use crate::config::setting::LIMITS;
 use crate::user::set::format_lines;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 /// Settings that must match on all nodes, in addition to the encoding limits and the users.
 const MUST_MATCH: [&Parameter; 6] = [

@@ -22,15 +22,16 @@ use std::time::Duration;
 
 use crate::clustering::node::Cluster;
 use crate::clustering::view::LeaseState;
-use crate::host::{Changes, HostEnv, Mutex, sleep, timeout};
 use aidb_consensus::cluster::frames::request::format::{Outcome, RequestKind};
 use aidb_consensus::cluster::metadata::{ClusterMetadata, LeaseEvent, stored};
 use aidb_consensus::membership::changes::Unchanged;
 use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::tasks::{Changes, sleep, timeout};
 use aidb_engine::base::coding::{get_u64, put_u64};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, Mono, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mono, NodeId};
+use aidb_env::{Mutex, hooks};
 
 /// How long a lease lasts. This is long enough to ride out a meta group election.
 const LEASE_DURATION: Duration = Duration::from_secs(4);
@@ -67,7 +68,7 @@ impl Grants {
     /// Returns an upper bound on when any previous leader last granted a lease.
     fn since(&mut self, lead: LeaderTerm) -> Mono {
         if self.term.0 < lead {
-            self.term = (lead, HostEnv.now());
+            self.term = (lead, Env::current().now());
         }
         self.term.1
     }
@@ -76,8 +77,8 @@ impl Grants {
 impl Cluster {
     /// Returns whether this node can currently rely on its users, functions and shared settings.
     pub(crate) fn lease_state(&self) -> LeaseState {
-        let now = HostEnv.now();
-        planted!(HostEnv, "cluster_serves_without_lease" => return LeaseState::Held);
+        let now = Env::current().now();
+        planted!("cluster_serves_without_lease" => return LeaseState::Held);
         if now.0 < self.lease.until.load(Ordering::Acquire) {
             return LeaseState::Held;
         }
@@ -107,7 +108,7 @@ impl Cluster {
 
             // The client timeout starts when the lease expires, not when the first client arrives.
             self.lease_state();
-            let requested_at = HostEnv.now();
+            let requested_at = Env::current().now();
             let next_hop = self.way_to_meta_leader();
             let mut request = Vec::new();
             for number in &[self.number.0, self.known_revision()] {
@@ -129,10 +130,10 @@ impl Cluster {
             match revision {
                 Some(revision) if has_latest(revision).await.is_ok() => {
                     self.lease.until.store(requested_at.after(LEASE_DURATION).0, Ordering::Release);
-                    HostEnv.observe(&LeaseEvent::Renewed(requested_at.after(LEASE_DURATION)));
+                    hooks::observe(&LeaseEvent::Renewed(requested_at.after(LEASE_DURATION)));
                     *self.lease.waiting_since.lock() = None;
                     self.lease.changes.notify();
-                    sleep(RENEW_INTERVAL.saturating_sub(HostEnv.now().since(requested_at))).await;
+                    sleep(RENEW_INTERVAL.saturating_sub(Env::current().now().since(requested_at))).await;
                 }
                 _ => sleep(if next_hop.is_some() { RETRY_DELAY } else { 2 * RETRY_DELAY }).await,
             }
@@ -148,7 +149,7 @@ impl Cluster {
             // Record the grant before reading the revision, so that a concurrent change waits for this lease.
             let mut grants = self.lease.grants.lock();
             grants.since(lead);
-            grants.requests.insert(NodeId(node), (HostEnv.now(), revision));
+            grants.requests.insert(NodeId(node), (Env::current().now(), revision));
         }
         let metadata = stored::read(&**self.node.store(group)).ok().flatten().ok_or(Unchanged::NotLeader)?;
         let is_confirmed = self.is_confirmed(group, lead).await;
@@ -157,8 +158,8 @@ impl Cluster {
 
     /// Waits until no node holds a lease on a revision older than `metadata`, which was committed in term `lead`.
     pub(crate) async fn wait_for_stale_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
-        planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
-        let committed_at = HostEnv.now();
+        planted!("cluster_acknowledged_before_leases" => return);
+        let committed_at = Env::current().now();
         let since = self.lease.grants.lock().since(lead);
         loop {
             let requests = self.lease.grants.lock().requests.clone();
@@ -169,7 +170,7 @@ impl Cluster {
                     false => self.links.status(*node).map_or(0, |status| status.roster),
                 };
                 let granted_at = asked_at.max(since).min(committed_at);
-                revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_DURATION
+                revision.max(reported) < metadata.revision && Env::current().now().since(granted_at) < GRANT_DURATION
             };
 
             // A removed node may not know about its removal yet.

@@ -9,7 +9,6 @@ use crate::clustering::node::Cluster;
 use crate::config::parameters::Parameter;
 use crate::config::{Config, setting};
 use crate::error::ReplyError;
-use crate::host::{HostEnv, Instant};
 use crate::resume::format::NodeNotice;
 use aidb_consensus::cluster::format::{Write, begin_entry, put_write, writes};
 use aidb_consensus::cluster::frames::format::{FrameKind, encode_ask};
@@ -17,10 +16,11 @@ use aidb_consensus::cluster::frames::request::format::{RequestKind, decode_toget
 use aidb_consensus::cluster::metadata::{ClusterMetadata, LeaseEvent};
 use aidb_consensus::membership::bus::request::REQUEST_BYTES_MAX;
 use aidb_consensus::membership::changes::{CONFLICT, Changed, Unchanged};
+use aidb_consensus::runtime::tasks::Instant;
 use aidb_engine::base::coding::{Decoder, put_u64};
 use aidb_engine::base::key::ValueKind;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::hooks;
 use aidb_redis::command::db::format::function_keys;
 use aidb_redis::command::store::Store;
 
@@ -158,7 +158,7 @@ impl Cluster {
         // Wait even if nothing changed, since this may be a retry of a change that is not acknowledged yet.
         let Changed { metadata, lead, .. } = changed.await?;
         self.wait_for_stale_leases(&metadata, lead).await;
-        HostEnv.observe(&LeaseEvent::Acknowledged(metadata.cluster, metadata.revision));
+        hooks::observe(&LeaseEvent::Acknowledged(metadata.cluster, metadata.revision));
         Ok(metadata.revision)
     }
 

@@ -28,7 +28,6 @@ use crate::clustering::node::Cluster;
 use crate::clustering::view::LeaseState;
 use crate::config::{Config, setting};
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::{HostEnv, sleep, unblock};
 use crate::user::history::Previous;
 use crate::user::rules::RuleContext;
 use crate::user::set::{UserSet, format_lines, parse_lines, parse_shared};
@@ -38,8 +37,10 @@ use aidb_consensus::cluster::metadata::format::{FIRST_USERS, decode_users, encod
 use aidb_consensus::cluster::metadata::{ClusterMetadata, SharedUsers};
 use aidb_consensus::membership::changes::{CONFLICT, Unchanged};
 use aidb_consensus::membership::node_dir::NodeFile;
+use aidb_consensus::runtime::tasks::{sleep, unblock};
 use aidb_engine::base::Error;
 use aidb_engine::log::sealed::format::{seal, unseal};
+use aidb_env::Env;
 use aidb_redis::command::store::Store;
 use aidb_redis::repository::saved_history::format::PasswordRecord;
 use aidb_redis::repository::saved_history::split_history;
@@ -296,7 +297,9 @@ impl Cluster {
     }
 
     fn write_users(&self, users: &SharedUsers) {
-        if let Err(error) = self.dir.write(NodeFile::Users, seal(&HostEnv, self.keys.as_ref(), encode_users(users))) {
+        if let Err(error) =
+            self.dir.write(NodeFile::Users, seal(&Env::current(), self.keys.as_ref(), encode_users(users)))
+        {
             tracing::error!(%error, "cannot save the users; a restart will begin with stale users");
         }
     }

@@ -8,7 +8,6 @@ use crate::Server;
 use crate::metrics::figures::FigureList;
 use crate::metrics::figures::FigureValue::{Decimal, Status};
 use crate::storage::name_index;
-use aidb_engine::env::{Disk, Env};
 
 #[rustfmt::skip]
 fn add_health(server: &Server, list: &mut FigureList) {

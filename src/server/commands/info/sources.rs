@@ -9,11 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::Server;
-use crate::host::Mutex;
 use crate::os::allocator::Figures;
 use crate::os::{allocator, system_memory};
-use aidb_engine::env::{Env, Mono};
 use aidb_engine::lsm::Statistics;
+use aidb_env::Mono;
+use aidb_env::Mutex;
 
 const MEMORY_AGE_MAX: Duration = Duration::from_millis(100);
 /// Linux counts CPU time in steps of this length.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::Server;
 use crate::session::tests::{Talk, server};
-use aidb_engine::env::plant;
+use aidb_env::testing::plant;
 
 /// The SHA-1 of `return 1`.
 const DIGEST: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";

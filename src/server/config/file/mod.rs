@@ -23,7 +23,7 @@ use crate::error::{ReplyError, ServerError, failure};
 use crate::table::CommandTable;
 use crate::user::DEFAULT;
 use crate::user::set::{default_alone, remove_plain_default, with_default};
-use aidb_engine::env::{Disk, Env, read_file, write_file_atomic_as};
+use aidb_env::{Env, read_file, write_file_atomic_as};
 
 pub(crate) use redis::include;
 
@@ -55,9 +55,9 @@ impl Format {
         if is_toml { Format::Toml } else { Format::Redis }
     }
 
-    fn settings<E: Env>(
+    fn settings(
         self,
-        env: &E,
+        env: &Env,
         commands: &'static CommandTable,
         bytes: &[u8],
         name: &str,
@@ -70,9 +70,9 @@ impl Format {
         Ok(config)
     }
 
-    fn rewritten<E: Env>(
+    fn rewritten(
         self,
-        env: &E,
+        env: &Env,
         commands: &'static CommandTable,
         old: &[u8],
         name: &str,
@@ -96,7 +96,7 @@ fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, ServerError> {
 ///
 /// # Errors
 /// Fails if the file is unreadable or a setting is invalid. The message gives the location and suggests a fix.
-pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str) -> Result<Config, ServerError> {
+pub(crate) fn read(env: &Env, commands: &'static CommandTable, name: &str) -> Result<Config, ServerError> {
     let path = Path::new(name);
     let is_stream = source::is_stream(name);
     let bytes = if is_stream { source::read_stream(name) } else { read_file(env.disk(), path) };
@@ -115,7 +115,7 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
 }
 
 /// Atomically replaces the file at `path`, preserving its owner and permissions.
-pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(crate) fn replace_file(env: &Env, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     // Resolve symlinks, so that the target is replaced instead of the link.
     let path = path.canonicalize().unwrap_or_else(|_| env.disk().absolute(path));
     let copy_permissions = |new: &Path| {
@@ -134,7 +134,7 @@ pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
 /// # Errors
 /// Returns an error reply if the file is missing, invalid or unwritable, or if a user defined in an included file has
 /// changed.
-pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
+pub(crate) fn rewrite(env: &Env, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
     let Some(origin) = &config.sources.origin else {
         return Err("ERR The server is running without a config file".into());
     };

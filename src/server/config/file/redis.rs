@@ -18,7 +18,7 @@ use crate::table::CommandTable;
 use crate::user::set::{add, put_word, quoted_rules};
 use crate::words;
 use crate::words::quote;
-use aidb_engine::env::{Disk, Env};
+use aidb_env::Env;
 use aidb_redis::command::glob;
 
 /// Maximum include depth. Deeper nesting is treated as a cycle.
@@ -42,8 +42,8 @@ const REWRITE_HEADER: &[u8] = b"# Written by CONFIG REWRITE\n";
 ///
 /// # Errors
 /// Fails on an invalid line. The message identifies the line and suggests a fix.
-pub(super) fn settings<E: Env>(
-    env: &E,
+pub(super) fn settings(
+    env: &Env,
     commands: &'static CommandTable,
     bytes: &[u8],
     name: &str,
@@ -57,8 +57,8 @@ pub(super) fn settings<E: Env>(
 ///
 /// # Errors
 /// Fails if a file is unreadable, or in the same cases as [`settings`].
-pub(crate) fn include<E: Env>(
-    env: &E,
+pub(crate) fn include(
+    env: &Env,
     commands: &'static CommandTable,
     config: &mut Config,
     pattern: &str,
@@ -69,8 +69,8 @@ pub(crate) fn include<E: Env>(
     Ok(())
 }
 
-struct Reader<'e, E: Env> {
-    env: &'e E,
+struct Reader<'e> {
+    env: &'e Env,
     commands: &'static CommandTable,
     config: Config,
     /// Whether a `save` line has been seen. The first one replaces the default save points.
@@ -80,7 +80,7 @@ struct Reader<'e, E: Env> {
     users: Vec<(String, bool, Vec<String>)>,
 }
 
-impl<E: Env> Reader<'_, E> {
+impl Reader<'_> {
     fn read(&mut self, bytes: &[u8], name: &str, depth: usize) -> Result<(), ServerError> {
         for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
             let with_location = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
@@ -210,8 +210,8 @@ fn directive(line: &[u8]) -> Result<Vec<String>, ServerError> {
 ///
 /// # Errors
 /// Fails like [`settings`] if the file has become invalid since it was loaded.
-pub(super) fn rewritten<E: Env>(
-    env: &E,
+pub(super) fn rewritten(
+    env: &Env,
     commands: &'static CommandTable,
     old: &[u8],
     name: &str,

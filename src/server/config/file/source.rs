@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags, open, stat};
 
-use aidb_engine::env::{Env, read_file};
+use aidb_env::{Env, read_file};
 
 /// The file name that stands for standard input.
 pub(crate) const STDIN: &str = "-";
@@ -38,7 +38,7 @@ pub(super) fn read_stream(name: &str) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if `path` is a pipe or is unreadable.
-pub(crate) fn read_regular<E: Env>(env: &E, path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_regular(env: &Env, path: &Path) -> io::Result<Vec<u8>> {
     if is_pipe(path) {
         return Err(io::Error::other("it is a pipe, which can be read only once: write it to a file"));
     }

@@ -7,7 +7,6 @@ use crate::commands::COMMANDS;
 use crate::config::parameters::Parameter;
 use crate::config::setting;
 use crate::user::set::add;
-use aidb_engine::env::StdEnv;
 
 /// The directives from Debian's Redis 7.0 package, plus a comment.
 const DEBIAN: &str = r#"# A comment.
@@ -100,13 +99,13 @@ impl ConfigFile {
     }
 
     fn read(&self) -> Result<Config, ServerError> {
-        read(&StdEnv, &COMMANDS, self.path().to_str().unwrap())
+        read(&Env::current(), &COMMANDS, self.path().to_str().unwrap())
     }
 
     /// Changes settings, rewrites the file, and returns its content.
     fn changed(&self, changes: &[(&str, &str)]) -> String {
         let config = self.read().unwrap().changed(changes).unwrap();
-        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        rewrite(&Env::current(), &COMMANDS, &config).unwrap();
         fs::read_to_string(self.path()).unwrap()
     }
 }
@@ -146,7 +145,7 @@ fn rewrite_clears_replicaof_after_promotion() {
     let promoted = |file: &ConfigFile| {
         let mut config = file.read().unwrap();
         config.set("replicaof", "").unwrap();
-        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        rewrite(&Env::current(), &COMMANDS, &config).unwrap();
         fs::read_to_string(file.path()).unwrap()
     };
     let file = ConfigFile::new("slaveof 127.0.0.1 7000\nport 7001\n");
@@ -246,7 +245,7 @@ fn a_rewrite_that_selects_the_memory_engine_keeps_appendonly() {
     config.set("engine", "memory").unwrap();
     config.set("appendonly", "yes").unwrap();
 
-    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+    rewrite(&Env::current(), &COMMANDS, &config).unwrap();
     let text = fs::read_to_string(file.path()).unwrap();
     assert!(text.contains("engine = \"memory\"") && text.contains("appendonly = true"), "{text}");
 }
@@ -258,12 +257,12 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     let shared = dir.path().join("shared.conf");
     fs::write(&shared, "user app on nopass\nsave 5 5\n").unwrap();
     fs::write(&main, format!("include {}\n", shared.display())).unwrap();
-    let start = || read(&StdEnv, &COMMANDS, main.to_str().unwrap()).unwrap();
+    let start = || read(&Env::current(), &COMMANDS, main.to_str().unwrap()).unwrap();
     let mut config = start();
     let context = config.rule_context(&COMMANDS);
     add(&mut config.sources.users, b"own", &[b"on"], context).unwrap();
     config.set("save", "7 7").unwrap();
-    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+    rewrite(&Env::current(), &COMMANDS, &config).unwrap();
     assert_eq!(
         (start().get(Parameter::find("save").unwrap()), &start().sources.users),
         ("7 7".to_owned(), &config.sources.users)
@@ -271,7 +270,7 @@ fn a_rewrite_leaves_included_users_to_their_file() {
 
     config.sources.users.remove(&b"app"[..]);
     config.set("replicaof", "db2 6379").unwrap();
-    assert!(rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string().contains("change app there"));
+    assert!(rewrite(&Env::current(), &COMMANDS, &config).unwrap_err().to_string().contains("change app there"));
     assert_eq!(start().get(Parameter::find("replicaof").unwrap()), "db2 6379", "the role should still be saved");
     assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
 }
@@ -298,7 +297,7 @@ fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
     {
         let file = ConfigFile::new(text);
         let config = file.read().unwrap().changed(&[("masterauth", value)]).unwrap();
-        assert_eq!(rewrite(&StdEnv, &COMMANDS, &config).is_ok(), is_written, "{value:?} into {text:?}");
+        assert_eq!(rewrite(&Env::current(), &COMMANDS, &config).is_ok(), is_written, "{value:?} into {text:?}");
         let read = file.read().unwrap().get(Parameter::find("masterauth").unwrap());
         assert_eq!(read, if is_written { value } else { "" });
     }
@@ -309,11 +308,11 @@ fn an_invalid_file_is_not_rewritten() {
     let file = ConfigFile::new("port 6379\n");
     let config = file.read().unwrap();
     fs::write(file.path(), "no settings").unwrap();
-    let text = rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string();
+    let text = rewrite(&Env::current(), &COMMANDS, &config).unwrap_err().to_string();
     assert!(text.starts_with("ERR Rewriting config file: ") && text.contains("line 1"), "{text}");
     assert_eq!(fs::read_to_string(file.path()).unwrap(), "no settings");
     assert_eq!(
-        rewrite(&StdEnv, &COMMANDS, &Config::default()).unwrap_err().to_string(),
+        rewrite(&Env::current(), &COMMANDS, &Config::default()).unwrap_err().to_string(),
         "ERR The server is running without a config file"
     );
 }
@@ -326,8 +325,9 @@ fn a_rewrite_preserves_file_permissions() {
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
     let link = file.0.path().join("link");
     std::os::unix::fs::symlink(file.path(), &link).unwrap();
-    let config = read(&StdEnv, &COMMANDS, link.to_str().unwrap()).unwrap().changed(&[("timeout", "5")]).unwrap();
-    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+    let config =
+        read(&Env::current(), &COMMANDS, link.to_str().unwrap()).unwrap().changed(&[("timeout", "5")]).unwrap();
+    rewrite(&Env::current(), &COMMANDS, &config).unwrap();
     assert_eq!(fs::metadata(file.path()).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
 }
@@ -350,7 +350,7 @@ fn a_rewrite_keeps_protections_that_equal_their_defaults() {
         let mut config = file.read().unwrap();
         config.set("data-umask", "77").unwrap();
         config.set("enable-protected-configs", "no").unwrap();
-        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        rewrite(&Env::current(), &COMMANDS, &config).unwrap();
         assert!(file.read().unwrap().protects("dbfilename", true), "{text}");
         assert!(file.read().unwrap().given(setting::DATA_UMASK).is_some(), "{text}");
     }
@@ -368,7 +368,7 @@ fn a_rewrite_does_not_pin_the_defaults_that_variables_override() {
         let file = ConfigFile::new(text);
         let mut config = file.read().unwrap();
         config.read_variables(&variables.map(|(name, value)| (name.into(), value.into())), |_| false).unwrap();
-        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        rewrite(&Env::current(), &COMMANDS, &config).unwrap();
 
         let rewritten = file.read().unwrap();
         for name in ["block-cache-bytes", "data-umask", "enable-protected-configs", "repl-backlog-disk-size"] {

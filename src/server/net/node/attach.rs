@@ -24,7 +24,6 @@ use crate::Server;
 use crate::clients::{Client, call};
 use crate::clustering::Cluster;
 use crate::clustering::view::LeaseState;
-use crate::host::HostEnv;
 use crate::net::listener::TOO_MANY;
 use crate::resume::attachments::Attachment;
 use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
@@ -33,8 +32,8 @@ use crate::session::{Takeover, serve_resumable};
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_consensus::raft::LeaderTerm;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{NodeId, hooks};
 use aidb_redis::command::db::AttachmentEvent;
 
 /// How long a new leader holds requests back at most, while [connections resume](crate::resume::arrivals).
@@ -136,7 +135,7 @@ async fn prepare(
     let is_resumed = !point.is_start();
     let databases = server.backend.databases();
     let attachment = pending.fence(databases.openings()).await.ok_or(Rejection::Retry)?;
-    HostEnv.observe(&AttachmentEvent::Began { peer: arrival.passed.peer.clone(), number });
+    hooks::observe(&AttachmentEvent::Began { peer: arrival.passed.peer.clone(), number });
 
     let acknowledged = point.answered;
     let known_bytes = point.state.len();
@@ -144,7 +143,7 @@ async fn prepare(
     if is_resumed {
         let _place = server.forwarding.pacing.confirming.acquire().await;
         let needs_confirmation = true;
-        planted!(HostEnv, "resume_replay_unconfirmed" => let needs_confirmation = false);
+        planted!("resume_replay_unconfirmed" => let needs_confirmation = false);
         let is_confirmed = !needs_confirmation || cluster.confirm_writes(&[(0, lead)]).await.is_empty();
         // The user is authorized again, which requires the current users.
         cluster.wait_for_lease().await;
@@ -155,7 +154,7 @@ async fn prepare(
             // Its receipts may have been deleted.
             return Err(Rejection::Close);
         }
-        HostEnv.reached(if point.answered > acknowledged { "server.receipt_replayed" } else { "server.resumed" });
+        hooks::reached(if point.answered > acknowledged { "server.receipt_replayed" } else { "server.resumed" });
     }
     if !cluster.holds(0, lead) || server.stopping.is_set() {
         return Err(Rejection::Retry);

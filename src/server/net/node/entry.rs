@@ -25,7 +25,6 @@ use crate::Server;
 use crate::auth::users::UsersSnapshot;
 use crate::clients::{Client, Registration, call};
 use crate::clustering::Cluster;
-use crate::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
 use crate::resume::KEPT_INPUT_BYTES_MAX;
 use crate::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
 use crate::resume::subscribers::{KnownLeader, LeaderGuard};
@@ -33,9 +32,11 @@ use crate::session::LastPipeline;
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::frame::HELLO_TIME;
 use aidb_consensus::membership::bus::transport::Wire;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, sleep, sleep_until, timeout, timeout_at};
 use aidb_engine::base::memory_pool::Reservation;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, NodeId, hooks};
 use aidb_redis::command::db::AttachmentEvent;
 
 /// Larger frames are passed to the client as they arrive.
@@ -72,7 +73,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Buffered<IO> {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            planted!(HostEnv, "cluster_short_write_dropped" => let written = self.unsent.len());
+            planted!("cluster_short_write_dropped" => let written = self.unsent.len());
             self.unsent.advance(written);
             self.is_unflushed = true;
         }
@@ -219,7 +220,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 Leader::Here(lead) => {
                     let (near, far) = Pipe::pair();
                     let arrival = Arrival { id, number, lead, passed: passed.clone(), from: None };
-                    Host::spawn("session", attach::serve(server.clone(), cluster.clone(), arrival, Box::new(far)));
+                    Runtime::spawn("session", attach::serve(server.clone(), cluster.clone(), arrival, Box::new(far)));
                     (None, Box::new(near))
                 }
             };
@@ -232,7 +233,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             if end == LinkEnd::Broken {
                 self.point.in_doubt_until = self.point.in_doubt_until.max(self.sent);
             }
-            HostEnv.observe(&AttachmentEvent::Ended {
+            hooks::observe(&AttachmentEvent::Ended {
                 peer: passed.peer.clone(),
                 number,
                 delivered_bytes: self.delivered_bytes,
@@ -534,7 +535,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 link.received.advance(count as usize);
                 head.reply_bytes -= count;
                 self.delivered_bytes += count;
-                self.client.notes(|notes| notes.active = HostEnv.now());
+                self.client.notes(|notes| notes.active = Env::current().now());
             }
 
             let head = link.frame.take_if(|head| head.reply_bytes == 0)?;

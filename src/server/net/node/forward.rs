@@ -33,16 +33,17 @@ use super::{Forwarding, shared_link};
 use crate::clients::{Client, Registration, Route, call};
 use crate::clustering::Cluster;
 use crate::config::setting;
-use crate::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
 use crate::resume::format::{ConnectionId, LinkRequest, SHARED_LINK};
 use crate::{Server, session};
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
 use aidb_consensus::membership::bus::transport::Wire;
 use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Instant, sleep, timeout_at};
 use aidb_engine::base::hash::hash64;
-use aidb_engine::env::{Env, NodeId};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, NodeId};
 
 /// The buffer size for a client's first read.
 const FIRST_BYTES: usize = 4 << 10;
@@ -222,7 +223,7 @@ pub(super) async fn is_cut_off(server: &Server, node: Option<NodeId>) {
 pub(super) async fn must_drain(server: &Server, lead: LeaderTerm, from: Option<NodeId>) {
     let lead_ends = async {
         wait_for(server, Some(ClusterChange::LeadEnds(lead))).await;
-        planted!(HostEnv, "cluster_passed_on_late" => std::future::pending::<()>().await);
+        planted!("cluster_passed_on_late" => std::future::pending::<()>().await);
     };
     tokio::select! {
         biased;
@@ -234,7 +235,7 @@ pub(super) async fn must_drain(server: &Server, lead: LeaderTerm, from: Option<N
 /// Completes when the forwarding node stops accepting replies. A removed node loses its cluster link first.
 pub(super) async fn has_departed(server: &Server, from: Option<NodeId>) {
     is_cut_off(server, from).await;
-    planted!(HostEnv, "cluster_departure_drops_replies" => return);
+    planted!("cluster_departure_drops_replies" => return);
     sleep(DRAIN_TIMEOUT).await;
 }
 
@@ -293,17 +294,17 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
         let (peer, id, number) = ConnectionId::from_peer(&client.peer)?;
         let passed = PassedClient { peer: peer.to_owned(), ..client };
         let arrival = Arrival { id, number, lead, passed, from: Some(from) };
-        return Some(Box::new(move |wire| Host::spawn("session", attach::serve(server, cluster, arrival, wire))));
+        return Some(Box::new(move |wire| Runtime::spawn("session", attach::serve(server, cluster, arrival, wire))));
     }
 
     let leader = cluster.leader_elsewhere().filter(|leader| client.may_detour && *leader != from)?;
     Some(Box::new(move |mut wire| {
         let Some(registration) = register(&server, &client, true, None) else {
-            Host::spawn("refuse", async move { _ = wire.write_all(crate::net::listener::TOO_MANY).await });
+            Runtime::spawn("refuse", async move { _ = wire.write_all(crate::net::listener::TOO_MANY).await });
             return;
         };
         let client = PassedClient { may_detour: false, ..client };
-        Host::spawn("forward", relay_to_leader(server, registration, client, from, wire, leader));
+        Runtime::spawn("forward", relay_to_leader(server, registration, client, from, wire, leader));
     }))
 }
 
@@ -345,7 +346,7 @@ async fn forward(server: &Server, registration: Registration, io: Wire, node: No
                 if read == 0 {
                     return std::io::Result::Ok(());
                 }
-                client.notes(|notes| notes.active = HostEnv.now());
+                client.notes(|notes| notes.active = Env::current().now());
                 pass(&mut buffer, &mut to_leader).await?;
             }
         };
@@ -368,7 +369,7 @@ async fn forward(server: &Server, registration: Registration, io: Wire, node: No
             if !matches!(read, Ok(1..)) || pass(&mut buffer, &mut to_client).await.is_err() {
                 return;
             }
-            client.notes(|notes| notes.active = HostEnv.now());
+            client.notes(|notes| notes.active = Env::current().now());
         }
     };
 
@@ -387,7 +388,7 @@ async fn forward(server: &Server, registration: Registration, io: Wire, node: No
 
 /// Writes the bytes in `buffer`, and empties it.
 async fn pass(buffer: &mut Vec<u8>, to: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<()> {
-    planted!(HostEnv, "cluster_short_write_dropped" => {
+    planted!("cluster_short_write_dropped" => {
         let _written = to.write(&buffer.split_off(0)).await?;
     });
     to.write_all(buffer).await?;

@@ -18,12 +18,12 @@ use super::listener;
 use crate::Server;
 use crate::clustering::{Cluster, ClusterEvents, Sockets};
 use crate::error::ServerError;
-use crate::host::{Host, Runtime, TcpStream};
 use crate::resume::format::NodeNotice;
 use crate::storage::Replicated;
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
-use aidb_engine::env::NodeId;
+use aidb_consensus::runtime::{Runtime, Stream};
+use aidb_env::NodeId;
 
 pub(crate) use forward::serve_client;
 
@@ -57,13 +57,13 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
         cluster.links.spawn("arrivals", notices::report_arrivals(Arc::downgrade(server), cluster.clone()));
     }
     if let Some(sockets) = cluster.take_node_listener() {
-        Host::spawn("accept", listener::accept(server.clone(), sockets, welcome_administrator));
+        Runtime::spawn("accept", listener::accept(server.clone(), sockets, welcome_administrator));
     }
     Ok(())
 }
 
 /// Admits a client of the administration port, which speaks TLS if no other port takes plaintext.
-fn welcome_administrator(server: &Arc<Server>, sockets: &Sockets, stream: TcpStream, peer: SocketAddr) {
+fn welcome_administrator(server: &Arc<Server>, sockets: &Sockets, stream: Stream, peer: SocketAddr) {
     let welcome = if server.config().is_tls_only() { super::tls::welcome } else { listener::welcome };
     welcome(server, sockets, stream, peer);
 }

@@ -18,14 +18,14 @@ use super::forward::{PAUSE, connection_id, leader_deadline};
 use crate::Server;
 use crate::clustering::Cluster;
 use crate::config::setting;
-use crate::host::{HostEnv, Instant, run_blocking, sleep};
 use crate::resume::format::{ConnectionId, NodeNotice};
 use crate::resume::subscribers::KnownLeader;
 use crate::script::body::Body;
 use aidb_consensus::cluster::frames::format::{FrameKind, encode_ask};
 use aidb_consensus::raft::LeaderTerm;
+use aidb_consensus::runtime::tasks::{Instant, run_blocking, sleep};
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, NodeId};
+use aidb_env::{NodeId, hooks};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether its connections have reached a new leader, which holds requests back meanwhile.
@@ -115,7 +115,7 @@ pub(super) async fn delete_receipts(server: Weak<Server>, cluster: Arc<Cluster>)
         if !deletions.is_empty() {
             let pin = cluster.pin_lead(0);
             if pin.is_some() && store.write(&mut deletions).is_ok() && cluster.is_confirmed(0, lead).await {
-                HostEnv.reached("server.receipts_deleted");
+                hooks::reached("server.receipts_deleted");
             } else {
                 loaded = None;
             }

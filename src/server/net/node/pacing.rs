@@ -11,9 +11,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::clients::WAKE_GROUP;
 use crate::clustering::Cluster;
-use crate::host::{Host, Mutex, Runtime, sleep};
 use aidb_consensus::raft::LeaderTerm;
-use aidb_engine::env::NodeId;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::sleep;
+use aidb_env::Mutex;
+use aidb_env::NodeId;
 
 /// Maximum number of resuming sessions that wait for a confirmation together, since its arrival wakes them all.
 const CONFIRMING_MAX: usize = 256;
@@ -53,7 +55,7 @@ impl WakeGate {
     async fn open(self) {
         while self.0.available_permits() == 0 {
             self.0.add_permits(WAKE_GROUP);
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
         self.0.close();
     }
@@ -123,7 +125,7 @@ impl Pacing {
     pub(super) fn report_leader(&self) {
         let gate = std::mem::replace(&mut *self.leader_found.lock(), WakeGate::new());
         if Arc::strong_count(&gate.0) > 1 {
-            Host::spawn("gate", gate.open());
+            Runtime::spawn("gate", gate.open());
         }
     }
 }
@@ -139,17 +141,17 @@ mod tests {
         for connections in [10, 300, 10_000] {
             let shared = Arc::new((WakeGate::new(), AtomicUsize::new(0)));
             for shared in std::iter::repeat_n(shared.clone(), connections) {
-                Host::spawn("client", async move {
+                Runtime::spawn("client", async move {
                     shared.0.pass().await;
                     shared.1.fetch_add(1, SeqCst);
                 });
             }
-            Host::spawn("gate", shared.0.clone().open());
+            Runtime::spawn("gate", shared.0.clone().open());
 
             let heartbeats = async move {
                 while shared.1.load(SeqCst) < connections {
                     let before = shared.1.load(SeqCst);
-                    Host::yield_now().await;
+                    Runtime::yield_now().await;
                     assert!(shared.1.load(SeqCst) - before <= 4 * WAKE_GROUP);
                 }
             };

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::host::Mutex;
+use aidb_env::Mutex;
 
 /// Maximum number of unread bytes in each direction, which matches a session's largest read.
 pub(super) const WINDOW_BYTES: usize = 256 << 10;

@@ -21,14 +21,16 @@ use super::forward::admit;
 use super::streams::{BULK_BYTES, LinkStream, Multiplexer};
 use crate::Server;
 use crate::clustering::Sockets;
-use crate::host::{Host, HostEnv, Mutex, Runtime, sleep};
 use crate::resume::format::{LinkRequest, SHARED_LINK, StreamHead, StreamKind};
 use aidb_consensus::cluster::frames::format::PassedClient;
 use aidb_consensus::membership::bus::ServeClient;
 use aidb_consensus::membership::bus::transport::Wire;
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::sleep;
 use aidb_engine::base::hash::hash64;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Env, NodeId};
+use aidb_env::NodeId;
+use aidb_env::{Mutex, hooks};
 
 const TICK: Duration = Duration::from_millis(500);
 /// A link is broken after this many ticks without input. Unlike a timeout, this tolerates a pause of the own process.
@@ -88,19 +90,19 @@ impl SharedLinks {
 
     fn open(&self, server: &Arc<Server>, node: NodeId, body: &[u8]) -> Option<LinkStream> {
         let mut links = self.opened.lock();
-        links.turn = (links.turn + 1) % (Host::threads() / THREADS_PER_LINK).clamp(1, LINKS_MAX);
+        links.turn = (links.turn + 1) % (Runtime::threads() / THREADS_PER_LINK).clamp(1, LINKS_MAX);
         let key = (node, links.turn);
         if let Some(stream) = links.by_node.get(&key).and_then(|link| link.open(body)) {
             return Some(stream);
         }
 
-        let bulk_bytes = HostEnv.limit("cluster_bulk_bytes", BULK_BYTES as u64) as usize;
+        let bulk_bytes = hooks::limit("cluster_bulk_bytes", BULK_BYTES as u64) as usize;
         let streams = Multiplexer::new(server.backend.databases().memory_pool(), bulk_bytes);
         let stream = streams.open(body);
         links.by_node.insert(key, streams.clone());
         links.count += 1;
         let id = hash64(server.run_id.as_bytes(), links.count);
-        Host::spawn(
+        Runtime::spawn(
             "shared-link",
             connect(server.clone(), LinkEndpoint { peer: node, id, is_accepted: false, streams }),
         );
@@ -127,7 +129,7 @@ async fn connect_dedicated(server: Arc<Server>, end: LinkEndpoint, stream: u64) 
     let _place = server.forwarding.links.handshakes.acquire().await;
     while end.streams.is_open(stream) {
         if let Some(wire) = request(&server, &end, Some(stream)).await {
-            HostEnv.reached("server.link_dedicated");
+            hooks::reached("server.link_dedicated");
             return end.streams.dedicate(stream, wire);
         }
         sleep(TICK).await;
@@ -147,7 +149,7 @@ pub(super) fn accept(server: Arc<Server>, peer: NodeId, request: LinkRequest) ->
 
     let streams = Multiplexer::new(server.backend.databases().memory_pool(), usize::MAX);
     let end = LinkEndpoint { peer, id: request.link, is_accepted: true, streams };
-    Some(Box::new(move |wire| Host::spawn("shared-link", serve(server, end, wire))))
+    Some(Box::new(move |wire| Runtime::spawn("shared-link", serve(server, end, wire))))
 }
 
 /// Serves the clients that the peer forwards over `wire`.
@@ -187,7 +189,7 @@ async fn carry(server: &Arc<Server>, end: &LinkEndpoint, wire: Wire) {
 
             let pause = carrier.poll(cx, &mut accept);
             for stream in link.take_bulk_streams() {
-                Host::spawn("dedicated-link", connect_dedicated(server.clone(), end.clone(), stream));
+                Runtime::spawn("dedicated-link", connect_dedicated(server.clone(), end.clone(), stream));
             }
             match pause {
                 Poll::Pending if closing.is_some() && carrier.output.is_empty() && link.close_if_unused() => {
@@ -199,7 +201,7 @@ async fn carry(server: &Arc<Server>, end: &LinkEndpoint, wire: Wire) {
         match pause.await {
             LinkPause::Yield => {
                 link.forget_sender();
-                Host::yield_now().await;
+                Runtime::yield_now().await;
             }
             LinkPause::Unused => break,
             LinkPause::Broken => return,

@@ -29,10 +29,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::pipe::ByteQueue;
 use crate::clients::WAKE_GROUP;
-use crate::host::{Host, Mutex, Runtime};
 use crate::resume::format::{StreamHead, StreamKind};
 use aidb_consensus::membership::bus::transport::Wire;
+use aidb_consensus::runtime::Runtime;
 use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
+use aidb_env::Mutex;
 
 /// The bytes that a stream may have in flight.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -399,7 +400,7 @@ impl Multiplexer {
             for id in group {
                 self.table.lock().update(*id, StreamState::reset);
             }
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
     }
 }

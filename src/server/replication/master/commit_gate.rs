@@ -13,10 +13,9 @@ use std::time::Duration;
 
 use crate::clustering::Cluster;
 use crate::error::ServerError;
-use crate::host::{HostEnv, sleep, unblock};
 use crate::storage::leadership::LeaderTerm;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::{sleep, unblock};
+use aidb_env::planted;
 use aidb_redis::psync::{ReplicationId, Stream};
 
 pub(super) const LEADER_CHANGED: &str = "this node no longer leads the cluster";
@@ -46,7 +45,7 @@ impl<'c> CommitGate<'c> {
 
     /// Waits for everything written so far to commit. Returns false if the leadership ends first.
     pub(super) async fn confirm(&self) -> bool {
-        planted!(HostEnv, "server_uncommitted_streamed" => return true);
+        planted!("server_uncommitted_streamed" => return true);
         while !self.cluster.confirm_writes(&[(0, self.lead)]).await.is_empty() {
             if !self.is_leading() {
                 return false;
@@ -61,12 +60,7 @@ impl<'c> CommitGate<'c> {
     ///
     /// # Errors
     /// Fails on a storage error.
-    pub(super) async fn admit(
-        &mut self,
-        stream: &Stream<HostEnv>,
-        id: ReplicationId,
-        offset: u64,
-    ) -> Result<u64, ServerError> {
+    pub(super) async fn admit(&mut self, stream: &Stream, id: ReplicationId, offset: u64) -> Result<u64, ServerError> {
         if offset > self.committed {
             let written = stream.written().max(offset);
             if self.confirm().await {

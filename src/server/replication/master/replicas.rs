@@ -13,14 +13,14 @@ use crate::config::external::keys;
 use crate::config::output_limits::OutputLimit;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::ServerError;
-use crate::host::{HostEnv, Mutex};
 use crate::metrics::figures::FigureList;
 use crate::metrics::figures::FigureValue::Parts;
 use crate::metrics::stats::Counter;
 use crate::replication::Replication;
 use aidb_engine::base::sorted_map::SortedMap;
-use aidb_engine::env::{Disk, Env, Mono};
 use aidb_engine::log::LogOptions;
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono};
 use aidb_redis::command::db::propagation::cluster_stream::{ClusterStream, has_cluster_stream};
 use aidb_redis::command::dump::SnapshotParts;
 use aidb_redis::psync::{DiskBacklog, Reader, ReplicationId};
@@ -195,7 +195,7 @@ impl Replicas {
             phase: AtomicU8::new(SyncPhase::Waits as u8),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
-            heard: AtomicU64::new(HostEnv.now().0),
+            heard: AtomicU64::new(Env::current().now().0),
             has_acked: AtomicBool::new(false),
             sent: AtomicU64::new(0),
             lag: Mutex::default(),
@@ -232,7 +232,7 @@ impl Replicas {
     }
 
     /// Marks a replica as online. Its acknowledgements now count, including earlier ones.
-    pub(super) fn note_online(&self, link: &ReplicaLink, reader: &Reader<HostEnv>) {
+    pub(super) fn note_online(&self, link: &ReplicaLink, reader: &Reader) {
         link.is_current.get_or_init(|| Box::new(reader.probe()));
         link.set_phase(SyncPhase::Online);
         self.acked.notify_waiters();
@@ -364,7 +364,7 @@ impl Replication {
             databases.stream_in_cluster(ClusterStream {
                 current_term: Box::new(move || cluster.upgrade().map(|node| node.cluster_term()).unwrap_or_default()),
                 last_write_term: Box::new(move || log.upgrade().map_or(u64::MAX, |node| node.last_write_term())),
-                new_id: || ReplicationId::random(|| HostEnv.rand_u64()),
+                new_id: || ReplicationId::random(|| Env::current().rand_u64()),
             });
         }
         self.retain_stream(&config);
@@ -381,7 +381,7 @@ impl Replication {
             databases.stream().keep_on_disk(move || {
                 let bytes_max =
                     replication.upgrade().map_or(0, |replication| replication.config().disk_backlog_bytes());
-                DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
+                DiskBacklog::open(Env::current(), &dir, bytes_max, options.clone())
             });
             if is_left_over {
                 // Open the backlog of an earlier leadership, so that it gets released.

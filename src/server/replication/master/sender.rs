@@ -19,7 +19,7 @@
 //! Other replicas look for the EOF marker at the end of their last read, so the stream is held until their first
 //! acknowledgement.
 
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,11 +34,12 @@ use crate::auth::Principal;
 use crate::clients::{Client, call};
 use crate::config::setting;
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
 use crate::replication::Replication;
 use crate::storage::resync_room::{Pace, ResyncRoom};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{sleep, timeout, unblock};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mono;
 use aidb_redis::command::db::propagation::raft_log::{LogCursor, LogSearch};
 use aidb_redis::command::db::{DatabaseSnapshot, ReplicaCopy};
 use aidb_redis::command::dump;
@@ -214,7 +215,7 @@ struct Resumed {
     offset: u64,
     /// Where a cluster's Raft log has the bytes between that offset and the reader's.
     in_log: Option<LogCursor>,
-    reader: Reader<HostEnv>,
+    reader: Reader,
 }
 
 /// The sending half of a replica connection.
@@ -311,7 +312,7 @@ impl Sender<'_> {
             cursor = next;
             wanted.start += bytes.len() as u64;
             self.send_stream_bytes(&bytes).await?;
-            HostEnv.reached("server.sent_from_log");
+            hooks::reached("server.sent_from_log");
         }
         Ok(())
     }
@@ -319,7 +320,7 @@ impl Sender<'_> {
     async fn send_stream_bytes(&mut self, bytes: &[u8]) -> Result<(), ServerError> {
         while self.client.called(call::ACCESS) != 0 {
             // These bytes may postdate a permission change, so let that check run first.
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
         self.send(bytes).await?;
         self.pace.release(bytes.len());
@@ -352,19 +353,16 @@ impl Sender<'_> {
     }
 
     /// Runs a full resync. Returns the stream's ID and a reader, unless only a snapshot was requested.
-    async fn full_resync(
-        &mut self,
-        request: SyncRequest,
-    ) -> Result<Option<(ReplicationId, Reader<HostEnv>)>, ServerError> {
+    async fn full_resync(&mut self, request: SyncRequest) -> Result<Option<(ReplicationId, Reader)>, ServerError> {
         let databases = self.replication.backend.databases().clone();
-        HostEnv.reached("server.copy_begun");
+        hooks::reached("server.copy_begun");
         let ReplicaCopy { moment: snapshot, history, position, reader } =
             on_thread(move || databases.copy_for_replica()).await?;
         let id = history.id;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
         self.send_snapshot(request, snapshot, history, position, reader.as_ref()).await?;
-        HostEnv.reached("server.copy_sent");
-        planted!(HostEnv, "server_wait_counts_loading" => {
+        hooks::reached("server.copy_sent");
+        planted!("server_wait_counts_loading" => {
             if let Some(reader) = &reader {
                 self.replication.replicas.note_online(self.link, reader);
             }
@@ -386,7 +384,7 @@ impl Sender<'_> {
         snapshot: DatabaseSnapshot,
         History { id, former, .. }: History,
         position: StreamPosition,
-        reader: Option<&Reader<HostEnv>>,
+        reader: Option<&Reader>,
     ) -> Result<(), ServerError> {
         let replication = self.replication.clone();
         let started = self.replication.env.now();
@@ -404,8 +402,7 @@ impl Sender<'_> {
         let parts = self.options.parts;
         let created = replication.env.wall().millis() / 1000;
         let is_valkey = self.options.is_valkey;
-        let write =
-            move |sink| dump::save_for_replica::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink);
+        let write = move |sink| dump::save_for_replica(&snapshot, parts, is_valkey, (id, position), created, sink);
         let eof_marker = replication.new_stream_id().to_string();
 
         if self.options.takes_eof {
@@ -422,7 +419,7 @@ impl Sender<'_> {
         let ResyncRoom { read_ahead, reading, sending } = room.unwrap_or_default();
         let read_ahead_bytes = read_ahead.as_ref().map_or(0, |reservation| reservation.bytes());
         let (chunks, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX + read_ahead_bytes / CHUNK_BYTES);
-        let runtime = Host::current();
+        let runtime = Runtime::current();
         let sink = move |bytes: &[u8]| {
             for chunk in bytes.chunks(CHUNK_BYTES) {
                 runtime.block_on(chunks.send(chunk.to_vec())).map_err(|_| Error::closed())?;
@@ -433,7 +430,7 @@ impl Sender<'_> {
         let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(chunk) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
-                HostEnv.reached("server.copy_outrun");
+                hooks::reached("server.copy_outrun");
                 return Err("the backlog overflowed during its full resync; see repl-backlog-disk-size and \
                      client-output-buffer-limit"
                     .into());
@@ -479,7 +476,7 @@ impl Sender<'_> {
     }
 
     /// Tails the replication stream and sends it to the replica.
-    async fn send_stream(&mut self, id: ReplicationId, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
+    async fn send_stream(&mut self, id: ReplicationId, mut reader: Reader) -> Result<(), ServerError> {
         let replication = self.replication.clone();
         let mut bytes = Vec::new();
         loop {

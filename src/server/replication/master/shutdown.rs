@@ -10,7 +10,7 @@ use crate::clients::pause::{PauseCause, PauseScope};
 use crate::config::setting;
 use crate::error::ReplyError;
 use crate::replication::Replication;
-use aidb_engine::env::Env;
+use aidb_env::hooks;
 
 const NONE: u8 = 0;
 const WAITING: u8 = 1;
@@ -58,7 +58,7 @@ impl Replication {
             let lagging = self.replicas.lagging(databases.stream().written());
             if is_drained && lagging == 0 {
                 if !self.replicas.positions().is_empty() {
-                    self.env.reached("server.replicas_caught_up");
+                    hooks::reached("server.replicas_caught_up");
                 }
                 break;
             }

@@ -9,14 +9,13 @@ use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::clients::Client;
 use crate::error::{ServerError, failure};
-use crate::host::{Host, HostEnv, Runtime};
 use crate::publisher::SERVER;
 use crate::replication::Replication;
 use crate::script::{GuestCall, library};
 use crate::storage::leadership::{LeadPin, LeaderTerm};
 use crate::table::Dispatch;
+use aidb_consensus::runtime::Runtime;
 use aidb_engine::base::{Error, ErrorKind};
-use aidb_engine::env::Env;
 use aidb_redis::command::Context;
 use aidb_redis::command::db::Diverged;
 use aidb_redis::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
@@ -40,7 +39,7 @@ pub(super) struct Applier {
     pub(super) replication: Arc<Replication>,
     pub(super) status: Arc<LinkStatus>,
     pub(super) spool: Arc<Spool>,
-    pub(super) runtime: Host,
+    pub(super) runtime: Runtime,
     /// What the master has reported in the handshake.
     pub(super) master: MasterReport,
 }
@@ -125,7 +124,7 @@ impl Applier {
     }
 
     /// Reports the link as up. A `REPLICAOF` that arrived until now must not count as consent to a later resync.
-    fn set_link_up(&self, targets: &[Target<'_, HostEnv>]) -> Result<(), ServerError> {
+    fn set_link_up(&self, targets: &[Target<'_>]) -> Result<(), ServerError> {
         if self.status.state() == LinkState::Up {
             return Ok(());
         }
@@ -162,7 +161,7 @@ impl Applier {
 
     /// Deletes a target's data and reclaims the space. The target remembers its master but gets a new replication ID,
     /// which rules out a partial resync.
-    fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
+    fn flush(&self, target: &Target<'_>, copy: &AnnouncedCopy) -> Result<(), Error> {
         let replication = &self.replication;
         await_end_of_pause(replication)?;
         let damaged = replication.damaged_tables();
@@ -181,7 +180,7 @@ impl Applier {
     }
 
     /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end.
-    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
+    fn load(&self, targets: &mut Vec<Target<'_>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let replication = &self.replication;
         let spool = self.spool.clone();
         let began = self.replication.env.now();
@@ -246,8 +245,8 @@ impl Applier {
     /// Applies the command stream, starting with the bytes already in `buffer`.
     fn apply(
         &self,
-        targets: &[Target<'_, HostEnv>],
-        mut applier: StreamApplier<'_, HostEnv>,
+        targets: &[Target<'_>],
+        mut applier: StreamApplier<'_>,
         mut buffer: Vec<u8>,
     ) -> Result<(), ServerError> {
         let mut others = DeferredCommands::default();
@@ -290,8 +289,8 @@ impl Applier {
     /// Writes the collected commands, and then runs the `others`.
     fn commit(
         &self,
-        targets: &[Target<'_, HostEnv>],
-        applier: &mut StreamApplier<'_, HostEnv>,
+        targets: &[Target<'_>],
+        applier: &mut StreamApplier<'_>,
         others: &mut DeferredCommands,
     ) -> Result<(), ServerError> {
         let replication = &self.replication;
@@ -327,9 +326,9 @@ impl Applier {
     ///
     /// # Errors
     /// The server stops meanwhile.
-    fn pin_leads(&self, targets: &[Target<'_, HostEnv>]) -> Result<Vec<PinnedLead>, Error> {
+    fn pin_leads(&self, targets: &[Target<'_>]) -> Result<Vec<PinnedLead>, Error> {
         let Some(cluster) = &self.replication.cluster else { return Ok(Vec::new()) };
-        let pin = |target: &Target<'_, HostEnv>| {
+        let pin = |target: &Target<'_>| {
             let (lead, pin) = cluster.pin_lead(target.group)?;
             Some(PinnedLead { group: target.group, lead, _pin: pin })
         };
@@ -359,7 +358,7 @@ impl Applier {
     }
 
     /// Returns group 0 if this link writes to it, and therefore changes the libraries.
-    fn library_target(&self) -> Option<Target<'_, HostEnv>> {
+    fn library_target(&self) -> Option<Target<'_>> {
         self.status.targets(&self.replication).into_iter().find(|of| of.group == 0 && of.databases.term() == of.term)
     }
 
@@ -375,7 +374,7 @@ impl Applier {
 
     /// Announces the `FUNCTION` command that ends at `offset` if this link has applied it, or else waits until another
     /// link has. Returns false if the link must end without applying anything more.
-    fn share_library_position(&self, targets: &[Target<'_, HostEnv>], offset: u64) -> Result<bool, Error> {
+    fn share_library_position(&self, targets: &[Target<'_>], offset: u64) -> Result<bool, Error> {
         let replication = &self.replication;
         let current = targets.iter().find(|target| target.databases.term() == target.term);
         let history = current.map(|target| target.databases.stream_history()).transpose()?.flatten();
@@ -427,12 +426,12 @@ impl Applier {
 
     /// In a cluster, waits for the writes to `targets` to commit. Groups that this node no longer leads are removed
     /// from the link, since its offsets no longer apply to them.
-    fn confirm(&self, targets: &[Target<'_, HostEnv>]) {
+    fn confirm(&self, targets: &[Target<'_>]) {
         self.confirm_pinned(targets, &[]);
     }
 
     /// Like [`confirm`](Self::confirm), but does not wait for the transfers that `pinned` is delaying.
-    fn confirm_pinned(&self, targets: &[Target<'_, HostEnv>], pinned: &[PinnedLead]) {
+    fn confirm_pinned(&self, targets: &[Target<'_>], pinned: &[PinnedLead]) {
         let Some(cluster) = &self.replication.cluster else { return };
         let lead_of = |group: usize| {
             pinned.iter().find(|pinned| pinned.group == group).map(|pinned| pinned.lead).or_else(|| cluster.lead(group))

@@ -35,10 +35,10 @@ use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::clustering::Cluster;
 use crate::config::value::{Master, SettingValue};
 use crate::error::{ReplyError, ServerError, failure};
-use crate::host::{Task, sleep, unblock};
 use crate::replication::Replication;
+use aidb_consensus::runtime::tasks::{Task, sleep, unblock};
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mono;
 
 /// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";

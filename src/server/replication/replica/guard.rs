@@ -26,11 +26,11 @@ use super::cluster::RefusedOrder;
 use crate::config::setting;
 use crate::config::value::Master;
 use crate::error::ServerError;
-use crate::host::{HostEnv, Mutex, run_blocking};
 use crate::replication::Replication;
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::db::propagation::followed::Followed;
 use aidb_redis::command::replica::{AnnouncedCopy, Target};
 use aidb_redis::psync::{History, ReplicationId, StreamPosition};
@@ -132,13 +132,13 @@ impl Replication {
     /// Checks that the snapshot `copy` may replace the data of `targets`.
     pub(super) fn check_copy(
         &self,
-        targets: &[Target<'_, HostEnv>],
+        targets: &[Target<'_>],
         master: MasterReport,
         copy: &AnnouncedCopy,
     ) -> Result<(), ServerError> {
         let has_keys = !self.backend.has_one_group() || !self.is_empty();
         let is_guarded = has_keys && !self.settings.value(setting::REPL_ALLOW_DATA_LOSS);
-        planted!(self.env, "replica_follows_restored_master" => let is_guarded = false);
+        planted!("replica_follows_restored_master" => let is_guarded = false);
         if is_guarded {
             self.check_history(targets, master, copy)?;
         }
@@ -162,7 +162,7 @@ impl Replication {
 
     fn check_history(
         &self,
-        targets: &[Target<'_, HostEnv>],
+        targets: &[Target<'_>],
         master: MasterReport,
         copy: &AnnouncedCopy,
     ) -> Result<(), ServerError> {
@@ -179,7 +179,7 @@ impl Replication {
             return if is_safe { Ok(()) } else { Err(self.guard.refuse()) };
         };
 
-        planted!(self.env, "standby_forgets_its_source" => return Ok(()));
+        planted!("standby_forgets_its_source" => return Ok(()));
         let refused = RefusedOrder::read(cluster)?;
         for target in targets {
             // Read the order before the consent, so that a refusal never counts against a later `REPLICAOF`.
@@ -211,7 +211,7 @@ impl Replication {
     }
 
     /// Records that `targets` are in sync with `master`, which uses up an operator's consent. Blocks on disk I/O.
-    pub(super) fn note_master(&self, targets: &[Target<'_, HostEnv>], master: MasterReport) -> Result<(), ServerError> {
+    pub(super) fn note_master(&self, targets: &[Target<'_>], master: MasterReport) -> Result<(), ServerError> {
         self.guard.clear_refusal();
         if self.cluster.is_none() {
             // Until the new data is durable, a power loss could bring back what the consent applied to.

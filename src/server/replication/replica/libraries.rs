@@ -10,7 +10,7 @@
 //!
 //! **Limit:** a full resync of other groups does not wait for the libraries.
 
-use crate::host::Mutex;
+use aidb_env::Mutex;
 use aidb_redis::psync::ReplicationId;
 
 /// Positions in a master's stream before which all library changes have taken effect.

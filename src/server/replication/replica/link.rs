@@ -22,11 +22,12 @@ use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::config::setting;
 use crate::config::value::Master;
 use crate::error::{ServerError, failure};
-use crate::host::{Host, Interval, Runtime, sleep, timeout, unblock};
 use crate::replication::Replication;
 use crate::replication::failover::Attempt;
 use crate::tls;
-use aidb_engine::env::{Env, Mono};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::{Interval, sleep, timeout, unblock};
+use aidb_env::{Mono, hooks};
 use aidb_redis::command::replica;
 use aidb_redis::command::replica::AnnouncedCopy;
 use aidb_redis::persistence::append_only::format::put_command;
@@ -226,7 +227,7 @@ impl Link<'_> {
         let copy = match outcome {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it offered a partial resync that was not requested")?;
-                self.replication.env.reached("server.stream_resumed");
+                hooks::reached("server.stream_resumed");
                 tracing::info!(%host, %port, offset = %known.0.offset, "starting a partial resync from the master");
                 replica::go_on(&mut targets, known, id.map(parse).transpose()?)?;
                 self.status.keep(&targets);
@@ -240,7 +241,7 @@ impl Link<'_> {
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // Acknowledge offset 0 until the snapshot is loaded, so that the master does not count the old data.
                 self.status.set_offsets(offset, 0);
-                self.replication.env.reached("server.full_copy");
+                hooks::reached("server.full_copy");
                 tracing::info!(%host, %port, "starting a full resync from the master");
                 Some(copy)
             }
@@ -270,7 +271,7 @@ impl Link<'_> {
         let (ended, mut end) = oneshot::channel();
         let replication = self.replication.clone();
         let status = self.status.clone();
-        let runtime = Host::current();
+        let runtime = Runtime::current();
         let applier = Applier { replication, status, spool: spool.clone(), runtime, master: report };
         let run = move || {
             let outcome = applier.run(&members, copy);

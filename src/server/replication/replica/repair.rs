@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::status::LinkState;
-use crate::host::{HostEnv, Mutex};
 use crate::replication::Replication;
 use aidb_engine::base::Result;
 use aidb_engine::base::health::{RepairHistory, RepairStatus};
 use aidb_engine::base::key::SeqNum;
-use aidb_engine::env::{Env, Mono};
 use aidb_engine::lsm::corruption::{REMEDY_DISCARD, is_discardable};
-use aidb_engine::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
+use aidb_engine::lsm::{DB, WAY_OUT, WAY_OUT_BY_FAILOVER};
+use aidb_env::{Env, Mono};
+use aidb_env::{Mutex, hooks};
 
 /// Initial retry delay after a failed resync. It doubles up to 64 times this value.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ struct RepairState {
 
 impl ReplicaRepair {
     pub(crate) fn is_failing(&self) -> bool {
-        self.state.lock().history.is_failing(HostEnv.wall().0 / 1000)
+        self.state.lock().history.is_failing(Env::current().wall().0 / 1000)
     }
 
     /// Returns the number of completed repairs.
@@ -60,7 +60,7 @@ impl ReplicaRepair {
         let mut state = self.state.lock();
         state.next = None;
         state.replaced = None;
-        state.history.ended_ms = HostEnv.wall().0 / 1000;
+        state.history.ended_ms = Env::current().wall().0 / 1000;
         state.repairs += 1;
         for flag in &[&self.lacks_space, &self.wants_copy] {
             flag.store(false, Ordering::Relaxed);
@@ -71,12 +71,12 @@ impl ReplicaRepair {
 
 impl Replication {
     /// Returns the engine, or `None` on a cluster node, which has its own repair mechanism.
-    pub(super) fn own_engine(&self) -> Option<&Engine<HostEnv>> {
+    pub(super) fn own_engine(&self) -> Option<&DB> {
         if self.cluster.is_some() { None } else { self.backend.engine() }
     }
 
     pub(super) fn damaged_tables(&self) -> Vec<u64> {
-        self.own_engine().map(Engine::damaged_tables).iter().flatten().map(|table| table.number).collect()
+        self.own_engine().map(DB::damaged_tables).iter().flatten().map(|table| table.number).collect()
     }
 
     fn is_damaged(&self) -> bool {
@@ -84,7 +84,7 @@ impl Replication {
     }
 
     fn can_discard(&self) -> bool {
-        let errors = self.own_engine().map(Engine::corruption_errors).unwrap_or_default();
+        let errors = self.own_engine().map(DB::corruption_errors).unwrap_or_default();
         !errors.is_empty() && errors.iter().all(is_discardable)
     }
 
@@ -120,7 +120,7 @@ impl Replication {
             engine.check_damage_again();
         }
         if self.is_damaged() {
-            self.env.reached("server.replica_repairs");
+            hooks::reached("server.replica_repairs");
             self.repair.wants_copy.store(true, Ordering::Relaxed);
         }
     }

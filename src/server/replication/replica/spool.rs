@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::Notify;
 
-use crate::host::{HostEnv, Mutex};
-use aidb_engine::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, MutexGuard, OpenMode};
+use aidb_env::{Condvar, Env, MutexGuard, OpenMode};
+use aidb_env::{File, Mutex};
 
 /// Maximum number of bytes buffered in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
@@ -28,7 +28,7 @@ const SPACE_DIVISOR: u64 = 4;
 /// A byte queue that spills to disk.
 pub(super) struct Spool {
     state: Mutex<State>,
-    filled: Condvar<HostEnv>,
+    filled: Condvar,
     /// Notified when the consumer frees up space.
     space_freed: Notify,
 }
@@ -53,7 +53,7 @@ struct State {
 }
 
 struct SpoolFile {
-    file: <<HostEnv as Env>::Disk as Disk>::File,
+    file: File,
     /// The unread bytes are at `start..end`.
     start: u64,
     end: u64,
@@ -64,7 +64,8 @@ struct SpoolFile {
 impl SpoolFile {
     /// Creates a spool file, unless the disk is too full given the `file_bytes` already spooled.
     fn create(path: &Path, file_bytes: u64) -> io::Result<Option<SpoolFile>> {
-        let disk = HostEnv.disk();
+        let env = Env::current();
+        let disk = env.disk();
         let dir = path.parent().expect("a file path has a parent");
         disk.create_dir_all(dir)?;
         let budget = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_DIVISOR;
@@ -84,12 +85,12 @@ impl Spool {
     pub(super) fn new(path: Option<PathBuf>, process_limit: Option<u64>) -> Spool {
         // Ignore the result: the file exists only if a previous process left it behind.
         if let Some(path) = &path {
-            let _ = HostEnv.disk().remove(path);
+            let _ = Env::current().disk().remove(path);
         }
         let memory_bytes_max =
             (process_limit.unwrap_or(u64::MAX) / MEMORY_DIVISOR).min(MEMORY_BYTES_MAX as u64) as usize;
         let state = State { path, memory_bytes_max, ..State::default() };
-        Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), space_freed: Notify::new() }
+        Spool { state: Mutex::new(state), filled: Condvar::default(), space_freed: Notify::new() }
     }
 
     /// Appends bytes.
@@ -179,7 +180,7 @@ impl Spool {
     }
 
     /// Blocks until the spool has data or is closed.
-    fn filled(&self) -> MutexGuard<'_, HostEnv, State> {
+    fn filled(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         while state.chunks.is_empty() && !state.is_closed {
             self.filled.wait(&mut state);
@@ -242,6 +243,6 @@ mod tests {
             let expected = chunks.collect::<Vec<_>>().concat();
             assert!(was_full == expect_full && all == expected);
         }
-        assert!(HostEnv.disk().open(&path, OpenMode::Read).is_err(), "no file remains");
+        assert!(Env::current().disk().open(&path, OpenMode::Read).is_err(), "no file remains");
     }
 }

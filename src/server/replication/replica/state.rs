@@ -15,14 +15,15 @@ use crate::clients::call;
 use crate::config::value::Master;
 use crate::config::{Config, setting};
 use crate::error::{ReplyError, ServerError};
-use crate::host::{Mutex, run_blocking};
 use crate::metrics::figures::FigureList;
 use crate::metrics::figures::FigureValue::Status;
 use crate::replication::Replication;
 use crate::storage::loading;
 use crate::table::Registered;
-use aidb_engine::env::{Env, Mono};
-use aidb_engine::planted;
+use aidb_consensus::runtime::tasks::run_blocking;
+use aidb_env::Mono;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use aidb_redis::command::Failure;
 use aidb_redis::command::registry::tags::REPAIRS_LOG;
 use aidb_redis::command::registry::{STALE, WRITE};
@@ -366,7 +367,7 @@ impl Replication {
 
     /// Makes the promotion durable. Otherwise a power loss could leave two servers replicating from each other.
     fn sync_promotion(&self) {
-        planted!(self.env, "server_promotion_unsynced" => return);
+        planted!("server_promotion_unsynced" => return);
         if let Err(error) = run_blocking(|| self.backend.sync()) {
             tracing::warn!(
                 %error,

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::host::{HostEnv, Mutex};
 use crate::replication::Replication;
-use aidb_engine::env::{Env, Mono};
+use aidb_env::Mutex;
+use aidb_env::{Env, Mono};
 use aidb_redis::command::replica::Target;
 
 /// The states of a replication link, in order of progress.
@@ -47,11 +47,11 @@ pub(super) struct LinkMember {
 }
 
 impl LinkMember {
-    pub(super) fn target(self, replication: &Replication) -> Target<'_, HostEnv> {
+    pub(super) fn target(self, replication: &Replication) -> Target<'_> {
         Target { group: self.group, databases: &replication.backend.groups()[self.group], term: self.term }
     }
 
-    pub(super) fn of(target: &Target<'_, HostEnv>) -> LinkMember {
+    pub(super) fn of(target: &Target<'_>) -> LinkMember {
         LinkMember { group: target.group, term: target.term }
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct LinkStatus {
 impl LinkStatus {
     /// Creates the status for a new link.
     pub(super) fn new(members: Vec<LinkMember>) -> LinkStatus {
-        let phase = Mutex::new(LinkPhase { down_since: HostEnv.now(), ..LinkPhase::default() });
+        let phase = Mutex::new(LinkPhase { down_since: Env::current().now(), ..LinkPhase::default() });
         LinkStatus { members: Mutex::new(members), phase, ..LinkStatus::default() }
     }
 
@@ -111,7 +111,7 @@ impl LinkStatus {
     pub(super) fn set_state(&self, state: LinkState) {
         let mut phase = self.phase.lock();
         if phase.state == LinkState::Up && state != LinkState::Up {
-            phase.down_since = HostEnv.now();
+            phase.down_since = Env::current().now();
         }
         phase.was_up |= state == LinkState::Up;
         phase.state = state;
@@ -132,12 +132,12 @@ impl LinkStatus {
     }
 
     /// Lists the databases of the members.
-    pub(super) fn targets<'s>(&self, replication: &'s Replication) -> Vec<Target<'s, HostEnv>> {
+    pub(super) fn targets<'s>(&self, replication: &'s Replication) -> Vec<Target<'s>> {
         self.members.lock().iter().map(|member| member.target(replication)).collect()
     }
 
     /// Removes members that are not in `targets`. Another link must take them over.
-    pub(super) fn keep(&self, targets: &[Target<'_, HostEnv>]) {
+    pub(super) fn keep(&self, targets: &[Target<'_>]) {
         self.members.lock().retain(|member| targets.iter().any(|target| LinkMember::of(target) == *member));
     }
 }

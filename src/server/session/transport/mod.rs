@@ -22,10 +22,9 @@ use crate::Server;
 use crate::clients::Client;
 use crate::clients::snapshot_hold::SnapshotHold;
 use crate::commands::SessionState;
-use crate::host::HostEnv;
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use aidb_redis::command::db::Observed;
 use aidb_redis::resp::{Parser, ReplyStream};
 use framing::Framing;
@@ -99,7 +98,7 @@ impl Transport {
         std::mem::swap(&mut self.output, state.out.buffer());
         if !self.output.is_empty() {
             server.backend.databases().observe(|| Observed::Sent(&self.output));
-            HostEnv.reached("server.replying");
+            hooks::reached("server.replying");
         }
         if let (Some(frame), Some(framing)) = (frame, &mut self.framing) {
             framing.wrap(&mut self.output, &frame);
@@ -139,7 +138,7 @@ impl Transport {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
         let flushes = written == bytes.len();
-        planted!(HostEnv, "tls_unflushed" => let flushes = false);
+        planted!("tls_unflushed" => let flushes = false);
         self.unflushed = flushes && Pin::new(&mut *writer).poll_flush(cx)?.is_pending();
         if self.unflushed && bytes.is_empty() { Poll::Pending } else { Poll::Ready(Ok(written)) }
     }

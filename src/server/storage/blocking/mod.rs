@@ -28,9 +28,10 @@ pub(crate) const LONG: Duration = Duration::from_millis(1);
 mod tests {
     use super::store::YieldingStore;
     use super::*;
-    use crate::host::{Host, Runtime, run_blocking};
-    use aidb_engine::env::{Condvar, EnvCondvar, Mutex, StdEnv};
+    use aidb_consensus::runtime::Runtime;
+    use aidb_consensus::runtime::tasks::run_blocking;
     use aidb_engine::lsm::WriteBatch;
+    use aidb_env::{Condvar, Mutex};
     use aidb_redis::command::MemoryStore;
     use aidb_redis::command::store::Store as _;
     use std::sync::Arc;
@@ -45,7 +46,7 @@ mod tests {
             work(&seen);
             second.await
         };
-        Host::run(1, async { tokio::spawn(first).await }).unwrap().unwrap().unwrap();
+        Runtime::run(1, async { tokio::spawn(first).await }).unwrap().unwrap().unwrap();
     }
 
     #[test]
@@ -56,20 +57,20 @@ mod tests {
             }
         };
         beside_another(move |seen| {
-            Host::yield_thread();
+            Runtime::yield_thread();
             until(seen);
         });
         beside_another(move |seen| run_blocking(|| until(seen)));
         beside_another(|seen| {
-            let lock = Mutex::<StdEnv, _>::new(());
-            let changed = Condvar::<StdEnv>::default();
+            let lock = Mutex::new(());
+            let changed = Condvar::default();
             while !seen.load(Ordering::SeqCst) {
                 changed.wait_for(&mut lock.lock(), LONG);
             }
         });
 
         beside_another(|seen| {
-            let store = MemoryStore::<StdEnv>::new();
+            let store = MemoryStore::new();
             let mut writes = WriteBatch::new();
             for key in 0..1000_u32 {
                 writes.put(key.to_be_bytes(), b"");

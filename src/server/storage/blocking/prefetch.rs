@@ -22,9 +22,9 @@
 
 use std::time::Duration;
 
-use crate::host::{Host, HostEnv, Runtime};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_consensus::runtime::Runtime;
+use aidb_env::hooks;
+use aidb_env::planted;
 
 /// Maximum number of times that a session yields while waiting for its records.
 const TURNS_MAX: usize = 8;
@@ -48,7 +48,7 @@ pub(crate) async fn fetch<K>(keys: &[K], prefetch: impl Fn(&K) -> bool) {
     let mut missing = Vec::new();
     for (turn, keys) in keys.chunks(KEYS_PER_TURN).enumerate() {
         if turn > 0 {
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
         missing.extend(keys.iter().filter(|key| !prefetch(key)));
     }
@@ -57,9 +57,9 @@ pub(crate) async fn fetch<K>(keys: &[K], prefetch: impl Fn(&K) -> bool) {
         if missing.is_empty() {
             return;
         }
-        HostEnv.reached("server.awaiting_reads");
-        planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
-        Host::yield_or_pause(PAUSE_MAX.min(PAUSE_MIN * (1 << turn))).await;
+        hooks::reached("server.awaiting_reads");
+        planted!("srv_prefetch_keeps_turn" => continue);
+        Runtime::yield_or_pause(PAUSE_MAX.min(PAUSE_MIN * (1 << turn))).await;
         // Reads complete roughly in order, so stop at the first record that is still missing.
         let arrived = missing.iter().take_while(|key| prefetch(key)).count();
         missing.drain(..arrived);
@@ -69,7 +69,7 @@ pub(crate) async fn fetch<K>(keys: &[K], prefetch: impl Fn(&K) -> bool) {
     // that the commands do not wait for one after another.
     for (number, key) in missing.iter().skip(1).enumerate() {
         if number.is_multiple_of(KEYS_PER_TURN) {
-            Host::yield_now().await;
+            Runtime::yield_now().await;
         }
         prefetch(key);
     }
@@ -100,9 +100,9 @@ mod tests {
         assert_eq!(probes_with_async_disk().await, expected);
         #[cfg(debug_assertions)]
         {
-            aidb_engine::env::plant("srv_prefetch_keeps_turn");
+            aidb_env::testing::plant("srv_prefetch_keeps_turn");
             assert_ne!(probes_with_async_disk().await, expected);
-            aidb_engine::env::plant("");
+            aidb_env::testing::plant("");
         }
     }
 

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::LONG;
-use crate::host::{Host, HostEnv, Runtime, run_blocking};
+use aidb_consensus::runtime::Runtime;
+use aidb_consensus::runtime::tasks::run_blocking;
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, Mono};
 use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_env::{Env, Mono};
 use aidb_redis::command::store::{InMemory, Position, Store, Walk};
 
 /// The number of entries between clock checks.
@@ -53,9 +54,9 @@ impl<'s> YieldingWalk<'s> {
 
     #[cold]
     fn check(&mut self) {
-        let now = HostEnv.now();
+        let now = Env::current().now();
         if now.since(*self.since.get_or_insert(now)) >= self.pause {
-            Host::yield_thread();
+            Runtime::yield_thread();
             self.pause *= 2;
             self.since = None;
         }
@@ -86,7 +87,7 @@ impl Walk for YieldingWalk<'_> {
 #[inline]
 fn check_value(value: &Option<Value>) {
     if value.as_ref().is_some_and(|value| value.len() >= LARGE_VALUE_BYTES) {
-        Host::yield_thread();
+        Runtime::yield_thread();
     }
 }
 
@@ -147,7 +148,7 @@ impl Store for YieldingStore {
     }
 
     fn yield_thread(&self) {
-        Host::yield_thread();
+        Runtime::yield_thread();
     }
 
     fn can_await_replication(&self) -> bool {
@@ -190,13 +191,5 @@ impl Store for YieldingStore {
 
     fn persistent(&self) -> bool {
         self.0.persistent()
-    }
-
-    fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        HostEnv.limit(name, usual)
-    }
-
-    fn planted(&self, name: &'static str) -> bool {
-        self.0.planted(name)
     }
 }

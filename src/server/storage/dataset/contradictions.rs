@@ -13,10 +13,9 @@ use super::may_downgrade;
 use crate::config::security::Confirmation;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
 use crate::storage::opening::engine_options;
-use aidb_engine::env::{Disk, Env};
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
+use aidb_env::Env;
 use aidb_redis::repository::INCOMPLETE;
 
 /// A file that every cluster node's data directory has.
@@ -68,22 +67,22 @@ pub(crate) fn has_keys(config: &Config) -> bool {
     if !config.has_file("CURRENT") {
         return false;
     }
-    let Ok(options) = engine_options(&HostEnv, config) else { return true };
-    let Ok(engine) = Engine::open_read_only_in(HostEnv, &config.data_dir, options) else { return true };
+    let Ok(options) = engine_options(&Env::current(), config) else { return true };
+    let Ok(engine) = DB::open_read_only_in(Env::current(), &config.data_dir, options) else { return true };
     has_server_data(&engine)
 }
 
 /// Returns whether opening the disk engine would create a database. Other files, such as the space reserve, do not
 /// prevent that, but tables and an unfinished restore or repair do, with an error of their own.
 fn lacks_engine(config: &Config) -> bool {
-    let lacks_tables = || match HostEnv.disk().list(&config.data_dir) {
+    let lacks_tables = || match Env::current().disk().list(&config.data_dir) {
         Ok(entries) => !entries.iter().any(|entry| entry.name.to_string_lossy().ends_with(".sst")),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
     !config.has_file("CURRENT")
         && !config.has_file(INCOMPLETE)
         && lacks_tables()
-        && check_repair_finished(&HostEnv, &config.data_dir).is_ok()
+        && check_repair_finished(&Env::current(), &config.data_dir).is_ok()
 }
 
 fn has_memory_files(config: &Config) -> bool {

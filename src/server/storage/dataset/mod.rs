@@ -30,10 +30,10 @@ use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, OLD_ID_FILE, 
 use crate::config::security::Confirmation;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::{HostEnv, Mutex};
 use aidb_engine::base::Error;
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, read_file};
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
+use aidb_env::{Env, OpenMode, read_file};
 use aidb_redis::repository::restore::USERS_FILE;
 
 /// An empty file by which releases up to 0.5.0 recorded that the disk engine has used a data directory last.
@@ -88,7 +88,7 @@ fn old_files(config: &Config) -> Vec<PathBuf> {
 fn migrate(config: &Config, stored: Option<DatasetRecord>) -> Result<DatasetRecord, ServerError> {
     let read_id = |name: &str| -> Result<Option<u64>, ServerError> {
         let path = config.data_dir.join(name);
-        match read_file(HostEnv.disk(), &path) {
+        match read_file(Env::current().disk(), &path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             Err(error) => Err(failure!("cannot read {}: {error}", path.display())),
             Ok(bytes) => {
@@ -109,7 +109,7 @@ fn migrate(config: &Config, stored: Option<DatasetRecord>) -> Result<DatasetReco
         None if config.has_file(DISK_ENGINE_MARKER) => (Storage::Engine, false),
         None => (Storage::Unknown, false),
     };
-    let id = id.unwrap_or_else(|| HostEnv.rand_u64());
+    let id = id.unwrap_or_else(|| Env::current().rand_u64());
     Ok(DatasetRecord { is_restored: restore.is_some(), storage, is_protected, ..DatasetRecord::new(id) })
 }
 
@@ -128,7 +128,7 @@ fn fingerprint(path: &Path) -> Result<u64, Error> {
     const END_BYTES: u64 = 256;
 
     let read = || {
-        let file = HostEnv.disk().open(path, OpenMode::Read)?;
+        let file = Env::current().disk().open(path, OpenMode::Read)?;
         let len = file.len()?;
         let mut hasher = crc32fast::Hasher::new();
         let mut end = vec![0; len.min(END_BYTES) as usize];
@@ -152,9 +152,9 @@ impl Dataset {
         let path = config.data_dir.join(file_name(config));
         let mut superseded = if path == main_path { old_files(config) } else { Vec::new() };
 
-        let stored_main = DatasetRecord::read(&HostEnv, &main_path)?;
+        let stored_main = DatasetRecord::read(&Env::current(), &main_path)?;
         let main = migrate(config, stored_main.clone())?;
-        let stored = if path == main_path { stored_main } else { DatasetRecord::read(&HostEnv, &path)? };
+        let stored = if path == main_path { stored_main } else { DatasetRecord::read(&Env::current(), &path)? };
         let mut record = match &stored {
             _ if path == main_path => main.clone(),
             Some(stored) => stored.clone(),
@@ -163,7 +163,7 @@ impl Dataset {
                 superseded.push(main_path);
                 main.clone()
             }
-            None => DatasetRecord::new(HostEnv.rand_u64()),
+            None => DatasetRecord::new(Env::current().rand_u64()),
         };
 
         if !config.is_in_cluster() {
@@ -177,7 +177,7 @@ impl Dataset {
         }
 
         let checked = contradictions::check(config, &record, main.storage);
-        planted!(HostEnv, "server_trusts_its_settings" => let checked = Ok::<_, ServerError>(()));
+        planted!("server_trusts_its_settings" => let checked = Ok::<_, ServerError>(()));
         checked?;
         Ok(Dataset {
             id: record.id,
@@ -193,7 +193,7 @@ impl Dataset {
     /// # Errors
     /// Fails if it would. The message gives the remedy.
     pub(crate) fn check_open_access(&self, config: &Config) -> Result<(), ServerError> {
-        planted!(HostEnv, "server_trusts_its_settings" => return Ok(()));
+        planted!("server_trusts_its_settings" => return Ok(()));
         if !self.state.lock().record.is_protected || config.confirms(Confirmation::NoPassword) {
             return Ok(());
         }
@@ -255,7 +255,7 @@ impl Dataset {
         let main_path = config.data_dir.join(DATASET_FILE);
         if is_confirmed && self.main_storage == Storage::Engine && self.state.lock().path != main_path {
             let main = DatasetRecord { storage: Storage::Rdb, is_protected, ..DatasetRecord::new(self.id) };
-            match main.write(&HostEnv, &main_path) {
+            match main.write(&Env::current(), &main_path) {
                 Ok(()) => self.state.lock().superseded.extend(old_files(config)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot record the change of engine, so the next start needs --confirm too");
@@ -372,15 +372,15 @@ impl Dataset {
 
         if stored.as_ref() != Some(record) {
             let dir = path.parent().unwrap_or(path);
-            HostEnv.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
+            Env::current().disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
             // After a failure, the file may have either version.
             *stored = Some(DatasetRecord::new(0));
-            record.write(&HostEnv, path)?;
+            record.write(&Env::current(), path)?;
             *stored = Some(record.clone());
         }
         for path in superseded.drain(..) {
             // Ignore the result: the record outranks these files.
-            let _ = HostEnv.disk().remove(&path);
+            let _ = Env::current().disk().remove(&path);
         }
         Ok(())
     }

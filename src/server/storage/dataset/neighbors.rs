@@ -10,8 +10,7 @@ use aidb_redis::repository::dataset::{DATASET_FILE, DatasetRecord, MemoryServer,
 use crate::config::security::Confirmation;
 use crate::config::{Config, EngineKind, setting};
 use crate::error::{ServerError, failure};
-use crate::host::HostEnv;
-use aidb_engine::env::{Disk, Env};
+use aidb_env::Env;
 
 fn port(config: &Config) -> u16 {
     if config.is_tls_only() { config.value(setting::TLS_PORT) } else { config.port }
@@ -44,10 +43,10 @@ fn read_others(config: &Config, own: &Path) -> Result<Vec<(PathBuf, MemoryServer
 
     let mut records = Vec::new();
     // A directory that cannot be listed fails later, with a better message.
-    for entry in HostEnv.disk().list(&config.data_dir).unwrap_or_default() {
+    for entry in Env::current().disk().list(&config.data_dir).unwrap_or_default() {
         let path = config.data_dir.join(&entry.name);
         if path != own && entry.name.to_str().is_some_and(is_record) {
-            let record = DatasetRecord::read(&HostEnv, &path)?;
+            let record = DatasetRecord::read(&Env::current(), &path)?;
             records.extend(record.and_then(|record| Some((path, record.server.clone()?, record))));
         }
     }

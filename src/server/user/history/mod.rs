@@ -30,9 +30,7 @@ use std::sync::Arc;
 
 use super::set::UserSet;
 use super::{DEFAULT, Hash, User, hash};
-use crate::host::HostEnv;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use aidb_redis::repository::saved_history::format::{Digest, PasswordRecord};
 
 /// The passwords in a server's settings.
@@ -146,7 +144,7 @@ impl PasswordHistory {
 
     /// Returns the previous record if `requirepass` has got a new password since.
     fn before_change(&self) -> Option<&PasswordRecord> {
-        planted!(HostEnv, "acl_saved_password_survives" => return None);
+        planted!("acl_saved_password_survives" => return None);
         self.previous().filter(|previous| self.password.is_some() && previous.configured != self.record.configured)
     }
 

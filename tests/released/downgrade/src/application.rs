@@ -2,7 +2,7 @@
 
 use crate::{Result, workload};
 use aidb::aof::{Aof, AofConfig, CursorStart};
-use aidb::env::StdEnv;
+use aidb::env::Env;
 use aidb::lsm::merge::Append;
 use aidb::{DB, Durability, KeyRing, Options, Release, backup};
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl Application {
             config = config.encryption(keys.clone());
         }
         let db = DB::open(dir.join("db"), options)?;
-        let (log, _) = Aof::open(StdEnv, dir.join("log"), config.build()?)?;
+        let (log, _) = Aof::open(Env::current(), dir.join("log"), config.build()?)?;
         Ok(Application { dir: dir.to_owned(), db, log })
     }
 
@@ -71,7 +71,7 @@ impl Application {
 /// Verifies the latest checkpoint and the latest backup, without opening the database that they came from.
 pub fn verify_copies(dir: &Path, options: &Options, rounds: u32) -> Result {
     let restored = dir.join(format!("restored-{rounds}"));
-    backup::restore_in(&StdEnv, dir.join("backups"), None, &restored, options.encryption.as_ref())?;
+    backup::restore_in(&Env::current(), dir.join("backups"), None, &restored, options.encryption.as_ref())?;
 
     for copy in [restored, dir.join(format!("checkpoint-{rounds}"))] {
         let db = DB::open(copy, Options { create_if_missing: false, ..options.clone() })?;

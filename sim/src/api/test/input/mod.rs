@@ -9,7 +9,8 @@ pub(super) mod shrink;
 pub(super) use bytes::InputType;
 
 use super::{NodesTest, SimNode, Test, nodes, phase};
-use crate::{SimEnv, WorldConfig};
+use crate::WorldConfig;
+use aidb_env::Env;
 use arbitrary::Arbitrary;
 use std::fmt::{Debug, Display};
 use std::marker::PhantomData;
@@ -35,7 +36,7 @@ impl Test {
     ///
     /// # Example
     /// ```
-    /// use aidb::{Engine, Options};
+    /// use aidb::{DB, Options};
     /// use std::cell::Cell;
     ///
     /// #[derive(Debug, arbitrary::Arbitrary)]
@@ -45,8 +46,8 @@ impl Test {
     /// }
     ///
     /// aidb_sim::test(0..10).input::<Vec<Op>>().run(
-    ///     |env, ops, done: &Cell<usize>| {
-    ///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+    ///     |_, ops, done: &Cell<usize>| {
+    ///         let db = DB::open("/db", Options::default())?;
     ///         for op in &ops[done.get()..] {
     ///             match op {
     ///                 Op::Put(value) => db.put("key", [*value])?,
@@ -56,8 +57,8 @@ impl Test {
     ///         }
     ///         db.close()
     ///     },
-    ///     |env, ops, _| {
-    ///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+    ///     |_, ops, _| {
+    ///         let db = DB::open("/db", Options::default())?;
     ///         assert_eq!(db.contains_key("key")?, matches!(ops.last(), Some(Op::Put(_))));
     ///         db.close()
     ///     },
@@ -89,8 +90,8 @@ impl<I: for<'a> Arbitrary<'a> + 'static> InputTest<I> {
     #[track_caller]
     pub fn run<K, E>(
         self,
-        program: impl Fn(&SimEnv, &I, &K) -> Result<(), E> + 'static,
-        check: impl Fn(&SimEnv, &I, &K) -> Result<(), E> + 'static,
+        program: impl Fn(&Env, &I, &K) -> Result<(), E> + 'static,
+        check: impl Fn(&Env, &I, &K) -> Result<(), E> + 'static,
     ) where
         K: Default + 'static,
         E: Display + 'static,
@@ -127,7 +128,7 @@ impl<I: for<'a> Arbitrary<'a> + 'static> InputTest<I, NodesTest> {
     pub fn run<K, E>(
         self,
         program: impl Fn(&SimNode, &I, &K) -> Result<(), E> + 'static,
-        check: impl Fn(&[SimEnv], &I, &K) -> Result<(), E> + 'static,
+        check: impl Fn(&[Env], &I, &K) -> Result<(), E> + 'static,
     ) where
         K: Default + 'static,
         E: Display + 'static,

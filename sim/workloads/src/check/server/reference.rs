@@ -13,7 +13,7 @@ use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
 use crate::check::redis::stream;
-use aidb::env::StdEnv;
+use aidb_env::testing::plant;
 use aidb_redis::command::db::Class;
 use aidb_redis::command::module_settings::BloomDefaults;
 use aidb_redis::command::registry::{EXCLUSIVE, REACHES, Spec, WHOLE};
@@ -21,6 +21,7 @@ use aidb_redis::command::{Context, Databases, MemoryStore, Plan, find_command};
 use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::host::world;
 use aidb_sim::runtime::exemptions::count;
+use aidb_sim::runtime::world::unsimulated;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,7 +76,7 @@ pub(super) struct Expected {
 
 /// Computes expected replies and effects using an in-memory handler and the independent model.
 pub(super) struct Reference {
-    databases: Databases<StdEnv>,
+    databases: Databases,
     plan: Plan,
     /// A mirror of the data in `databases`.
     loaded: Content,
@@ -86,8 +87,8 @@ pub(super) struct Reference {
 
 impl Default for Reference {
     fn default() -> Reference {
-        let store = MemoryStore::<StdEnv>::new().with_bugs(|name| SHARED_BUGS.contains(&name) && world().planted(name));
-        let databases = Databases::open(Arc::new(store), DATABASES).expect("in-memory storage cannot fail");
+        let databases = unsimulated(|| Databases::open(Arc::new(MemoryStore::new()), DATABASES));
+        let databases = databases.expect("in-memory storage cannot fail");
         Reference {
             databases,
             plan: Plan::new(),
@@ -107,6 +108,11 @@ impl Reference {
 
     /// Runs a data command against database `db` and checks the server's reply.
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
+        plant(SHARED_BUGS.iter().find(|bug| world().planted(bug)).unwrap_or(&""));
+        unsimulated(|| self.expect(content, db, call, protocol))
+    }
+
+    fn expect(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };
         let keys = self.reachable_keys(content, db, spec, call.args);
         let removal = spop_as_srem(spec, call);

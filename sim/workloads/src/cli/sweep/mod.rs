@@ -88,9 +88,9 @@ impl FromStr for ProfileSeeds {
     }
 }
 
-/// Returns the profiles that together cover everything that this binary can run.
+/// Returns the profiles that together cover everything.
 fn default_profiles() -> Vec<ProfileSeeds> {
-    let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
+    let runnable = Profile::ALL.iter().filter(|profile| !profile.is_part());
     runnable.map(|&profile| ProfileSeeds { profile, seeds: None }).collect()
 }
 

@@ -6,13 +6,13 @@ use super::shared::Shared;
 use aidb::aof::{Aof, CursorStart};
 use aidb_engine::aof::store::RecoveryReport;
 use aidb_engine::log::LogError;
-use aidb_sim::SimEnv;
+use aidb_env::Env;
 use aidb_sim::host::block_on;
 use aidb_sim::runtime::env::is_damaged;
 use std::time::Duration;
 
 /// Checks a log that was just opened. The recovery oracle then checks its next ID.
-pub(super) fn check_recovered(shared: &Shared, aof: &Aof<SimEnv>, report: &RecoveryReport) {
+pub(super) fn check_recovered(shared: &Shared, aof: &Aof, report: &RecoveryReport) {
     let next_id = aof.next_id();
     shared.expect("path", aof.path(), super::process::DIR.as_ref());
     shared.expect("the recovery report's next_id", report.next_id, next_id);
@@ -26,7 +26,7 @@ pub(super) fn check_recovered(shared: &Shared, aof: &Aof<SimEnv>, report: &Recov
 }
 
 /// Checks the positions and pins of a log that other clients may be changing.
-pub(super) fn check_running(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_running(env: &Env, shared: &Shared, aof: &Aof) {
     let (first_min, durable_min, next_min, pins) = shared.with(|state| {
         let history = &state.history;
         (history.first_min, history.durable, history.next_known(), history.pins.clone())
@@ -55,7 +55,7 @@ pub(super) fn pin_name(name: u8) -> String {
 }
 
 /// Appends a batch during the final open, and checks that every accessor notices it.
-pub(super) fn check_appends(shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_appends(shared: &Shared, aof: &Aof) {
     match append_and_compare(shared, aof) {
         // Retention may remove the previous records before the pin is in place.
         Err(error) if !matches!(LogError::of(&error), Some(LogError::Truncated { .. })) => {
@@ -65,7 +65,7 @@ pub(super) fn check_appends(shared: &Shared, aof: &Aof<SimEnv>) {
     }
 }
 
-fn append_and_compare(shared: &Shared, aof: &Aof<SimEnv>) -> aidb::Result<()> {
+fn append_and_compare(shared: &Shared, aof: &Aof) -> aidb::Result<()> {
     const PIN: &str = "accessors";
     const WAIT: Duration = Duration::from_millis(1);
 

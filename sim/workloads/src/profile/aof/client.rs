@@ -18,7 +18,6 @@ use aidb::env::Env;
 use aidb::{Error, ErrorKind, Result};
 use aidb_engine::base::coding::varint_len;
 use aidb_engine::log::{LogError, Lsn};
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use std::time::Duration;
 
@@ -27,16 +26,16 @@ const DENSE_RECORDS_MAX: u8 = 4;
 
 /// A client of one open log instance.
 pub(super) struct Client {
-    env: SimEnv,
-    aof: Aof<SimEnv>,
+    env: Env,
+    aof: Aof,
     shared: Shared,
     cursors: [Option<HeldCursor>; SLOTS],
     /// The last ticket that the client has not waited for.
-    ticket: Option<Ticket<SimEnv>>,
+    ticket: Option<Ticket>,
 }
 
 impl Client {
-    pub(super) fn new(env: &SimEnv, aof: &Aof<SimEnv>, shared: &Shared) -> Client {
+    pub(super) fn new(env: &Env, aof: &Aof, shared: &Shared) -> Client {
         Client { env: env.clone(), aof: aof.clone(), shared: shared.clone(), cursors: Default::default(), ticket: None }
     }
 
@@ -168,7 +167,7 @@ impl Client {
         self.waited(id, &ticket, waited);
     }
 
-    fn waited(&self, id: StepId, ticket: &Ticket<SimEnv>, waited: Result<()>) {
+    fn waited(&self, id: StepId, ticket: &Ticket, waited: Result<()>) {
         match waited {
             Ok(()) => {
                 self.shared.promise(ticket.ids().end);

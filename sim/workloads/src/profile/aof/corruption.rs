@@ -6,12 +6,12 @@
 use super::process::{self, DIR};
 use super::shared::Shared;
 use aidb::aof::{Aof, SegmentEntry, SegmentStatus};
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::{Env, OpenMode};
 use aidb_engine::log::format::HEADER_BYTES;
 use aidb_engine::log::names::segment_name;
+use aidb_sim::SimArchive;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::runtime::env::{has_bad_sectors, is_damaged};
-use aidb_sim::{SimArchive, SimEnv};
 use std::path::Path;
 
 /// Size of the regions at each end that hold headers and trailers. Corruption is biased towards them because they are
@@ -19,7 +19,7 @@ use std::path::Path;
 const EDGE_BYTES: u64 = 256;
 
 /// Corrupts a segment of the closed log and checks that verification detects it.
-pub(super) fn check_detected(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_detected(env: &Env, shared: &Shared, aof: &Aof) {
     let mut random = Salted::new(shared.with(|state| state.history.next_known() ^ (state.own.openings << 32)));
     // Earlier corruption may hide a segment from verification.
     let is_intact = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
@@ -64,7 +64,7 @@ fn corrupt_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String
 }
 
 /// Flips a bit in the segment file. Returns its name and the offset.
-fn corrupt_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
+fn corrupt_file(env: &Env, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
     let name = segment_name(segment.number);
     let offset = pick_offset(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);
     let file = env.disk().open(&Path::new(DIR).join(&name), OpenMode::ReadWrite)?;

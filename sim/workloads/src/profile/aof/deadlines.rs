@@ -11,7 +11,7 @@ use super::workload::Strategy;
 use aidb::aof::{Aof, SegmentStatus};
 use aidb::env::Env;
 use aidb_sim::runtime::env::{has_bad_sectors, is_damaged};
-use aidb_sim::{Fault, FaultEvent, SimEnv};
+use aidb_sim::{Fault, FaultEvent, Simulated};
 use std::time::Duration;
 
 /// The time that a sync may take beyond the strategy's own delay, unless a fault holds it up.
@@ -21,7 +21,7 @@ const SYNC_POLLS: u32 = 20;
 const MAINTENANCE_SECONDS_MAX: u32 = 60;
 
 /// Waits until the records appended so far are as durable as the flush strategy makes them.
-pub(super) fn check_syncs(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_syncs(env: &Env, shared: &Shared, aof: &Aof) {
     let next = shared.with(|state| state.history.next_known());
     let (due, delay_ms) = match shared.plan().workload.options.strategy {
         Strategy::Sync => (next, 0),
@@ -50,7 +50,7 @@ pub(super) fn check_syncs(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
 }
 
 /// Polls until the background thread has truncated and archived what it should.
-pub(super) fn check_maintenance(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_maintenance(env: &Env, shared: &Shared, aof: &Aof) {
     let pinned = aof.pins().into_values().min().unwrap_or(u64::MAX);
     let due = expired_id(env, shared, aof).max(oversized_id(shared, aof)).min(pinned);
     env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
@@ -85,7 +85,7 @@ pub(super) fn check_maintenance(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>
 }
 
 /// Returns the ID below which all records have expired, and which the next maintenance pass should truncate to.
-fn expired_id(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
+fn expired_id(env: &Env, shared: &Shared, aof: &Aof) -> u64 {
     let Some(age) = shared.plan().workload.options.retention_age_us else { return 0 };
     let last_ts = shared.with(|state| state.history.known.last_key_value().map_or(0, |(_, last)| last.ts));
     let wall = env.wall().0;
@@ -97,7 +97,7 @@ fn expired_id(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
 }
 
 /// Returns the first ID of the newest segment from which on the log still has its minimum size.
-fn oversized_id(shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
+fn oversized_id(shared: &Shared, aof: &Aof) -> u64 {
     let Some(bytes) = shared.plan().workload.options.retention_bytes else { return 0 };
     let end = aof.durable().0;
     let is_enough = |segment: &&aidb::aof::SegmentEntry| end.saturating_sub(segment.base_lsn.0) >= bytes;
@@ -105,7 +105,7 @@ fn oversized_id(shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
 }
 
 /// Describes the local segments that should be in the archive only.
-fn unarchived(shared: &Shared, aof: &Aof<SimEnv>) -> Option<String> {
+fn unarchived(shared: &Shared, aof: &Aof) -> Option<String> {
     let options = &shared.plan().workload.options;
     let is_intact = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
     if !options.archive || !is_intact || is_damaged() || has_bad_sectors() {

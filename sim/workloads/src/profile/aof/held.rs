@@ -9,7 +9,6 @@ use crate::check::aof_history::Got;
 use aidb::Result;
 use aidb::aof::{Cursor, CursorStart, CursorStream};
 use aidb_engine::log::Visibility;
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use futures_core::Stream;
 use std::future::poll_fn;
@@ -20,9 +19,9 @@ use std::time::Duration;
 const WAIT: Duration = Duration::from_millis(1);
 
 pub(super) enum HeldCursor {
-    Blocking { cursor: Cursor<SimEnv>, start: ExpectedStart, written: bool },
-    Stream { stream: CursorStream<SimEnv>, start: ExpectedStart },
-    ReadOnly { cursor: Cursor<SimEnv>, next: Option<u64> },
+    Blocking { cursor: Cursor, start: ExpectedStart, written: bool },
+    Stream { stream: CursorStream, start: ExpectedStart },
+    ReadOnly { cursor: Cursor, next: Option<u64> },
 }
 
 impl HeldCursor {
@@ -99,12 +98,12 @@ fn walk(
     Some(count)
 }
 
-fn next_within(cursor: &mut Cursor<SimEnv>) -> Option<Result<Got>> {
+fn next_within(cursor: &mut Cursor) -> Option<Result<Got>> {
     cursor.next_within(WAIT).map(|record| record.map(|record| got(&record.to_record())))
 }
 
 /// Polls once, and then waits if a record `is_due`. If that never comes, the run ends as a deadlock or livelock.
-fn poll_stream(stream: &mut CursorStream<SimEnv>, is_due: bool) -> Option<Result<Got>> {
+fn poll_stream(stream: &mut CursorStream, is_due: bool) -> Option<Result<Got>> {
     let record = match Pin::new(&mut *stream).poll_next(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(record) => record,
         Poll::Pending if is_due => block_on(poll_fn(|context| Pin::new(&mut *stream).poll_next(context))),

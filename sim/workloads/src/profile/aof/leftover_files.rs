@@ -11,9 +11,9 @@
 
 use super::process::DIR;
 use super::shared::Shared;
-use aidb::env::{Disk, Env};
+use aidb::env::Env;
 use aidb_engine::aof::manifest::ManifestView;
-use aidb_sim::{SimArchive, SimEnv};
+use aidb_sim::SimArchive;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -21,7 +21,7 @@ use std::path::Path;
 const RESERVED_SPARES: usize = 2;
 
 /// Checks the directories and the archive after the log was closed.
-pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
+pub(super) fn check_no_strays(env: &Env, shared: &Shared) {
     let manifest = Path::new(DIR).join("manifest");
     for dir in [Path::new(DIR), &manifest] {
         let Ok(entries) = env.disk().list(dir) else { return };
@@ -58,7 +58,7 @@ pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
     }
 }
 
-fn check_no_stray_objects(env: &SimEnv, shared: &Shared) {
+fn check_no_stray_objects(env: &Env, shared: &Shared) {
     let state = match ManifestView::open(env.clone(), Path::new(DIR)) {
         Ok(view) => view.state(),
         Err(error) => return shared.record_error(|| "reading the manifest at the end".into(), &error),

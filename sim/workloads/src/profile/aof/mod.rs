@@ -37,7 +37,7 @@ pub(crate) mod workload;
 use super::focus::{Focus, focus, is_mixed, one_of, world};
 use super::table::{Combination, Table, rows};
 use super::{Run, drive};
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::{Disk, OpenMode};
 use aidb_sim::{Fault, FaultConfig, FaultEvent, Harness, WorldConfig};
 use arbitrary::Unstructured;
 use shared::Shared;
@@ -129,14 +129,14 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     });
 }
 
-fn remove_files(disk: &impl Disk, files: &[PathBuf]) -> std::io::Result<()> {
+fn remove_files(disk: &dyn Disk, files: &[PathBuf]) -> std::io::Result<()> {
     for file in files {
         disk.remove(file)?;
     }
     Ok(())
 }
 
-fn move_files(disk: &impl Disk, files: &[PathBuf], to: &Path) -> std::io::Result<()> {
+fn move_files(disk: &dyn Disk, files: &[PathBuf], to: &Path) -> std::io::Result<()> {
     disk.create_dir_all(to)?;
     for file in files {
         disk.rename(file, &to.join(file.file_name().unwrap_or_default()))?;

@@ -5,10 +5,10 @@ use super::shared::Shared;
 use crate::profile::moved_dirs::{self, Store};
 use aidb::Result;
 use aidb::aof::{Aof, AofConfig, CursorStart, Retention};
-use aidb_sim::SimEnv;
+use aidb_env::Env;
 use std::collections::BTreeSet;
 
-pub(super) fn check(env: &SimEnv, shared: &Shared) {
+pub(super) fn check(env: &Env, shared: &Shared) {
     let config = AofConfig {
         archive: None,
         unarchived_segments_max: 0,
@@ -19,7 +19,7 @@ pub(super) fn check(env: &SimEnv, shared: &Shared) {
     moved_dirs::check(env, shared, &|dir, _| Ok(Aof::open(env.clone(), dir, config.clone())?.0));
 }
 
-impl Store for Aof<SimEnv> {
+impl Store for Aof {
     const LOG_DIR: &str = "";
     const HAS_COLD_DIR: bool = false;
     const KEEPS_FILES_OPEN: bool = false;

@@ -12,9 +12,9 @@ use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
 use crate::profile::shared::{self as common, ATTEMPTS, is_permanent};
 use aidb::ErrorKind;
 use aidb::aof::{Aof, AofConfig, CursorStart};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb_engine::log::LogError;
-use aidb_sim::{Harness, SimArchive, SimEnv, Violation};
+use aidb_sim::{Harness, SimArchive, Simulated, Violation};
 use std::time::Duration;
 
 /// The log's directory.
@@ -52,7 +52,7 @@ impl common::Subject for Subject {
     }
 
     /// Opens the log, serves the clients, and then closes or drops the log. Returns whether the process should exit.
-    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+    fn serve_once(env: &Env, shared: &Shared) -> bool {
         let Some(aof) = open(env, shared) else { return true };
         if !check_recovery(env, shared, &aof) {
             shut_down(shared, &aof, false);
@@ -60,7 +60,7 @@ impl common::Subject for Subject {
         }
 
         let env = &env.hold_dir(DIR.as_ref()).expect("the log is open");
-        env.disk().displace(true);
+        env.sim_disk().displace(true);
         shared.with(|state| state.own.followed.clear());
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
             let follower_env = env.clone();
@@ -88,7 +88,7 @@ impl common::Subject for Subject {
                 reader::check_followers_finished(shared);
             }
             drop(aof);
-            env.disk().displace(false);
+            env.sim_disk().displace(false);
         })
     }
 
@@ -97,7 +97,7 @@ impl common::Subject for Subject {
     }
 
     /// Runs the last incarnation without faults: every record is read and verified, and one more is appended.
-    fn finish(env: &SimEnv, shared: &Shared) {
+    fn finish(env: &Env, shared: &Shared) {
         let Some(aof) = open(env, shared) else { return };
         if !check_recovery(env, shared, &aof) {
             shut_down(shared, &aof, true);
@@ -148,7 +148,7 @@ impl common::Subject for Subject {
 }
 
 /// Opens the log. Errors are recorded, and transient ones retried.
-fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
+fn open(env: &Env, shared: &Shared) -> Option<Aof> {
     shared.with(|state| state.write_failed_at = None);
     shared.retry(env, "open", is_permanent, || {
         shared.with(|state| state.own.openings += 1);
@@ -160,7 +160,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
 
 /// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
 /// reading fails.
-fn check_recovery(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
+fn check_recovery(env: &Env, shared: &Shared, aof: &Aof) -> bool {
     let Some(recovered) = read_all(env, shared, aof) else { return false };
     let peak = latest(env);
     let fired = env.fired();
@@ -212,7 +212,7 @@ fn violation(fault: Fault) -> Violation {
 }
 
 /// Reads every record, retrying on errors and skipping records that the archive has lost.
-fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovered> {
+fn read_all(env: &Env, shared: &Shared, aof: &Aof) -> Option<Recovered> {
     let mut recovered = Recovered { first_id: aof.first_id(), ..Recovered::default() };
     let mut from = CursorStart::First;
     let mut attempts = 0;
@@ -263,7 +263,7 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
     Some(recovered)
 }
 
-fn read_from(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> aidb::Result<()> {
+fn read_from(aof: &Aof, recovered: &mut Recovered, from: CursorStart) -> aidb::Result<()> {
     for record in aof.cursor(from)? {
         recovered.records.push(reader::got(&record?));
     }
@@ -271,7 +271,7 @@ fn read_from(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) ->
 }
 
 /// Checks that the recovered log accepts a record and gives it the highest id.
-fn check_final_append(shared: &Shared, aof: &Aof<SimEnv>) {
+fn check_final_append(shared: &Shared, aof: &Aof) {
     let stamp = Stamp { step: FINAL_APPEND_STEP, index: 0, bytes: 40 };
     let id_min = shared.append_called(FINAL_APPEND_STEP, vec![stamp.bytes], 0);
     let appended =
@@ -283,7 +283,7 @@ fn check_final_append(shared: &Shared, aof: &Aof<SimEnv>) {
 }
 
 /// Closes the log if `close` is set, and returns whether it was closed cleanly.
-fn shut_down(shared: &Shared, aof: &Aof<SimEnv>, close: bool) -> bool {
+fn shut_down(shared: &Shared, aof: &Aof, close: bool) -> bool {
     let closed = if close { Some(aof.close()) } else { None };
     shared.record_shutdown(closed, |state| {
         let next = state.history.next_known();

@@ -16,7 +16,6 @@ use aidb::aof::{Aof, AofReader, Cursor, CursorStart, Record, Until};
 use aidb::env::Env;
 use aidb::{Error, ErrorKind, Result};
 use aidb_engine::log::{LogError, Visibility};
-use aidb_sim::SimEnv;
 use std::time::Duration;
 
 /// The most records that one scan reads.
@@ -28,7 +27,7 @@ pub(super) fn got(record: &Record) -> Got {
 }
 
 /// Records that a reader saw `got`, which proves that it is durable or, if `written` is set, at least written.
-pub(super) fn seen(shared: &Shared, aof: &Aof<SimEnv>, who: &str, got: &Got, written: bool) {
+pub(super) fn seen(shared: &Shared, aof: &Aof, who: &str, got: &Got, written: bool) {
     if written {
         return shared.with(|state| state.history.written = state.history.written.max(got.id + 1));
     }
@@ -42,8 +41,8 @@ pub(super) fn seen(shared: &Shared, aof: &Aof<SimEnv>, who: &str, got: &Got, wri
 
 /// A reader of an open log.
 pub(super) struct Reading<'a> {
-    pub(super) env: &'a SimEnv,
-    pub(super) aof: &'a Aof<SimEnv>,
+    pub(super) env: &'a Env,
+    pub(super) aof: &'a Aof,
     pub(super) shared: &'a Shared,
     pub(super) who: String,
     pub(super) written: bool,
@@ -270,7 +269,7 @@ impl Reading<'_> {
     }
 }
 
-fn next_record(cursor: &mut Cursor<SimEnv>) -> Option<Result<Got>> {
+fn next_record(cursor: &mut Cursor) -> Option<Result<Got>> {
     cursor.next_ref().map(|record| record.map(|record| got(&record.to_record())))
 }
 
@@ -306,7 +305,7 @@ impl ExpectedStart {
 }
 
 /// Opens the directory read-only while the writer is running, and reads every record.
-pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
+pub(super) fn read_only(env: &Env, shared: &Shared, step: StepId) {
     let who = format!("the reader of step {step}");
     let Some((reader, mut cursor)) = open_read_only(env, shared, &who) else { return };
     let mut next = None;
@@ -319,7 +318,7 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
     read_from_instance(env, shared, &who, &mut Some(last), &mut || again.take());
 }
 
-pub(super) fn open_read_only(env: &SimEnv, shared: &Shared, who: &str) -> Option<(AofReader<SimEnv>, Cursor<SimEnv>)> {
+pub(super) fn open_read_only(env: &Env, shared: &Shared, who: &str) -> Option<(AofReader, Cursor)> {
     let opened = Aof::open_read_only(env.clone(), DIR, process::config(shared))
         .and_then(|reader| reader.cursor(CursorStart::First).map(|cursor| (reader, cursor)));
     opened.map_err(|error| shared.record_error(|| format!("opening {who}"), &error)).ok()
@@ -330,7 +329,7 @@ pub(super) fn open_read_only(env: &SimEnv, shared: &Shared, who: &str) -> Option
 /// Such a reader uses neither the manifest nor the archive: it starts at the first local segment. That may be before
 /// the first id, because truncated records remain in the segment of that id. With an archive it may be at any later id.
 pub(super) fn read_from_instance(
-    env: &SimEnv,
+    env: &Env,
     shared: &Shared,
     who: &str,
     next: &mut Option<u64>,

@@ -11,7 +11,7 @@ use aidb::{Error, ErrorKind};
 use aidb_engine::base::coding::varint_len;
 use aidb_engine::log::format::FRAME_BYTES;
 use aidb_sim::runtime::env::is_damaged;
-use aidb_sim::{Fault, SimEnv, Violation};
+use aidb_sim::{Fault, Simulated, Violation};
 use std::ops::Range;
 
 /// Where an acknowledged append was written.
@@ -23,8 +23,8 @@ pub(super) struct AppendPosition {
     pub(super) ts: u64,
 }
 
-impl From<&Ticket<SimEnv>> for AppendPosition {
-    fn from(ticket: &Ticket<SimEnv>) -> AppendPosition {
+impl From<&Ticket> for AppendPosition {
+    fn from(ticket: &Ticket) -> AppendPosition {
         AppendPosition { ids: ticket.ids(), lsn: ticket.lsn().0, end: ticket.end().0, ts: ticket.ts() }
     }
 }
@@ -144,7 +144,7 @@ impl Shared {
     }
 
     /// Runs the log's own verification and records every error.
-    pub(super) fn verify(&self, aof: &Aof<SimEnv>, who: &str) {
+    pub(super) fn verify(&self, aof: &Aof, who: &str) {
         match aof.verify() {
             Ok(report) => {
                 for fault in &report.faults {
@@ -162,7 +162,7 @@ impl Shared {
     }
 
     /// Returns the oldest id that must still exist.
-    pub(super) fn oldest_required_id(&self, env: &SimEnv) -> u64 {
+    pub(super) fn oldest_required_id(&self, env: &Env) -> u64 {
         let peak = latest(env);
         self.with(|state| {
             let first = state.history.first_max.max(retained(&state.history, &state.own.limits, peak));
@@ -173,7 +173,7 @@ impl Shared {
 }
 
 /// Returns an upper bound on the log's clock, which keeps advancing when the wall clock jumps back.
-pub(super) fn latest(env: &SimEnv) -> u64 {
+pub(super) fn latest(env: &Env) -> u64 {
     let has_stepped = env.fired().iter().any(|event| matches!(event.fault, Fault::WallStep { .. }));
     env.wall_peak_us() + if has_stepped { env.now().0 / 2_000 } else { 0 }
 }

@@ -23,9 +23,7 @@ use crate::check::txn_history::{Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp, StepId, VALUE_BYTES_MIN};
 use crate::check::watches::Events;
 use aidb::ErrorKind;
-use aidb::env::Env;
 use aidb::lsm::{Savepoint, Transaction, TransactionOptions};
-use aidb_sim::SimEnv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -89,7 +87,7 @@ struct Attempt<'a> {
     number: u64,
     pessimistic: bool,
     /// `None` after commit or rollback.
-    txn: Option<Transaction<SimEnv>>,
+    txn: Option<Transaction>,
     begun: Time,
     /// The history index of the snapshot's view.
     view: usize,
@@ -267,7 +265,7 @@ impl<'a> Attempt<'a> {
         &mut self,
         key: KeyId,
         mode: Mode,
-        call: impl FnOnce(&mut Transaction<SimEnv>) -> aidb::Result<T>,
+        call: impl FnOnce(&mut Transaction) -> aidb::Result<T>,
     ) -> aidb::Result<T> {
         let txn_id = self.number;
         let held = self.shared.with(|state| state.own.transactions.locks.held(txn_id).get(&key).copied());
@@ -585,7 +583,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Commits or rolls back by calling `finish`, and reports the lock release to the checker.
-    fn end<T>(&mut self, finish: impl FnOnce(Transaction<SimEnv>) -> T) -> T {
+    fn end<T>(&mut self, finish: impl FnOnce(Transaction) -> T) -> T {
         self.shared.with(|state| state.own.transactions.locks.letting_go(self.number, &BTreeMap::new()));
         let ended = finish(self.txn.take().expect("the transaction is active"));
         self.release();

@@ -16,9 +16,9 @@ use crate::check::history::{Sight, Time, View};
 use crate::check::value::StepId;
 use crate::profile::shared::{ATTEMPTS, is_permanent};
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
-use aidb::env::{Disk, Env};
+use aidb::env::Env;
 use aidb::{Error, ErrorKind};
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use aidb_sim::host::block_on;
 use aidb_sim::runtime::env::is_damaged;
 use std::path::{Path, PathBuf};
@@ -103,7 +103,7 @@ pub(super) fn backup(caller: &Caller<'_>) {
 }
 
 /// Removes all backups but the newest.
-fn purge(env: &SimEnv, shared: &Shared) {
+fn purge(env: &Env, shared: &Shared) {
     // Set the flag first, because a crash may interrupt the purge.
     shared.with(|state| state.own.purged = true);
     match purge_in(env, BACKUP_DIR, 1) {
@@ -115,7 +115,7 @@ fn purge(env: &SimEnv, shared: &Shared) {
 }
 
 /// Opens the copies created since the last open, and adds their contents to the history.
-pub(super) fn check_all(env: &SimEnv, shared: &Shared) {
+pub(super) fn check_all(env: &Env, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
             Kind::Checkpoint => check_checkpoint(env, shared, &copy),
@@ -135,7 +135,7 @@ pub(super) fn check_all(env: &SimEnv, shared: &Shared) {
 }
 
 /// Returns false if a purge may have removed the backup because there is a newer one.
-fn must_exist(env: &SimEnv, shared: &Shared, number: Option<u64>) -> bool {
+fn must_exist(env: &Env, shared: &Shared, number: Option<u64>) -> bool {
     // An unreadable manifest may belong to a newer backup.
     let has_newer = || {
         list_in(env, BACKUP_DIR).is_ok_and(|list| {
@@ -147,7 +147,7 @@ fn must_exist(env: &SimEnv, shared: &Shared, number: Option<u64>) -> bool {
 
 /// Calls `read`, retrying transient errors, and adds the result to the history.
 fn check_one(
-    env: &SimEnv,
+    env: &Env,
     shared: &Shared,
     copy: &Copy,
     mut read: impl FnMut(u32) -> aidb::Result<Option<(Content, u64)>>,
@@ -167,7 +167,7 @@ fn check_one(
     }
 }
 
-fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
+fn check_checkpoint(env: &Env, shared: &Shared, copy: &Copy) {
     let dir = checkpoint_dir(copy.step);
     let entries = env.disk().list(&dir).unwrap_or_default();
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
@@ -182,7 +182,7 @@ fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
     }
 }
 
-fn check_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>) {
+fn check_backup(env: &Env, shared: &Shared, copy: &Copy, number: Option<u64>) {
     let keys = shared.plan().workload.options.keys(env.incarnation());
     check_one(env, shared, copy, |attempt| {
         let dir = PathBuf::from(format!("/restored-{}-{}-{attempt}", copy.step, env.rand_u64()));
@@ -194,7 +194,7 @@ fn check_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>)
 }
 
 /// Checks every existing backup, and keeps the newest.
-fn verify_and_purge_backups(env: &SimEnv, shared: &Shared) {
+fn verify_and_purge_backups(env: &Env, shared: &Shared) {
     let is_dir_missing = |error: &Error| {
         // No backup got far enough to create the directory.
         *error.kind() == ErrorKind::Io && env.disk().list(Path::new(BACKUP_DIR)).is_err()
@@ -242,7 +242,7 @@ fn record_view(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
 }
 
 /// Returns the copy's contents and sequence number, or `None` if it contains a value that no client wrote.
-fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<Option<(Content, u64)>> {
+fn read(env: &Env, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<Option<(Content, u64)>> {
     let opened = Opened::open_copy(env, shared, dir, copy.release)?;
     let seq = opened.engine.visible_seq().0;
     let content = opened.read_content(shared, false)?;
@@ -259,7 +259,7 @@ fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<
 }
 
 /// Recursively deletes the files in `dir` to free space, ignoring errors.
-fn remove_all(env: &SimEnv, dir: &Path) {
+fn remove_all(env: &Env, dir: &Path) {
     let Ok(entries) = env.disk().list(dir) else { return };
     for entry in entries {
         let path = dir.join(&entry.name);

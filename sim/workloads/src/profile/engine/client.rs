@@ -12,7 +12,9 @@ use super::{Shared, backups, counter};
 use crate::check::value::{KeyId, Keys, StepId};
 use aidb::env::Env;
 use aidb::{AsyncDb, ReadOnly, Result};
-use aidb_sim::{SimEnv, SimJoin};
+use aidb_env::JoinHandle;
+use aidb_sim::runtime::disk::{deny_space_to_jobs, intercept_disk_write, slow_engine_threads};
+use aidb_sim::runtime::nodes::{crash_nodes, loss};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,20 +26,20 @@ const HOLD_TIME: Duration = Duration::from_millis(100);
 
 /// A client of one open database instance.
 pub(super) struct Client {
-    env: SimEnv,
+    env: Env,
     shared: Shared,
     opened: Rc<Opened>,
     number: u8,
     /// The fibers of all clients' watchers.
-    watchers: Rc<RefCell<Vec<SimJoin>>>,
+    watchers: Rc<RefCell<Vec<JoinHandle>>>,
     slots: Slots,
     scratch: Option<Scratch>,
-    read_only: Option<ReadOnly<SimEnv>>,
+    read_only: Option<ReadOnly>,
 }
 
 /// What the calls of one step have in common.
 pub(super) struct Caller<'a> {
-    pub(super) env: &'a SimEnv,
+    pub(super) env: &'a Env,
     pub(super) shared: &'a Shared,
     pub(super) opened: &'a Rc<Opened>,
     pub(super) id: StepId,
@@ -47,11 +49,11 @@ pub(super) struct Caller<'a> {
 
 impl Client {
     pub(super) fn new(
-        env: &SimEnv,
+        env: &Env,
         shared: &Shared,
         opened: &Rc<Opened>,
         number: u8,
-        watchers: &Rc<RefCell<Vec<SimJoin>>>,
+        watchers: &Rc<RefCell<Vec<JoinHandle>>>,
     ) -> Client {
         let (opened, watchers) = (Rc::clone(opened), Rc::clone(watchers));
         Client {
@@ -143,9 +145,9 @@ impl Client {
             Call::Backup => backups::backup(caller),
 
             Call::Sleep { us } => env.sleep(Duration::from_micros(us.into())),
-            Call::StallJobs { ios } => env.slow_engine_threads(ios.into(), HOLD_TIME),
-            Call::Overtake { skipped_ios } => stop_job(env, skipped_ios),
-            Call::FailJobs => env.deny_space_to_jobs(true),
+            Call::StallJobs { ios } => slow_engine_threads(ios.into(), HOLD_TIME),
+            Call::Overtake { skipped_ios } => stop_job(skipped_ios),
+            Call::FailJobs => deny_space_to_jobs(true),
             Call::Race { change, flushes_first, waits_first, skipped_ios, later_skipped_ios } => {
                 if flushes_first {
                     caller.flush();
@@ -182,27 +184,27 @@ impl Client {
     /// **Tripped by** `wal_trim_skips_recheck`.
     fn race(&mut self, caller: &Caller<'_>, change: Change, skipped_ios: u8, later_skipped_ios: Option<u8>) {
         let env = caller.env;
-        stop_job(env, skipped_ios);
+        stop_job(skipped_ios);
         self.write(caller, &[change], Level::Sync, WriteWay::Batch);
         match later_skipped_ios {
-            Some(skipped_ios) => stop_job(env, skipped_ios),
+            Some(skipped_ios) => stop_job(skipped_ios),
             None => env.sleep(IDLE_TIME),
         }
-        env.crash_nodes(Some(0), Some(env.loss(caller.id.into())));
+        crash_nodes(Some(0), Some(loss(caller.id.into())));
     }
 }
 
 /// Returns while another thread's disk operation is held back, or when the engine has nothing left to do.
-fn stop_job(env: &SimEnv, skipped_ios: u8) {
+fn stop_job(skipped_ios: u8) {
     for _ in 0..=skipped_ios {
-        if !env.intercept_disk_write(0, IDLE_TIME, HOLD_TIME) {
+        if !intercept_disk_write(0, IDLE_TIME, HOLD_TIME) {
             break;
         }
     }
 }
 
 impl<'a> Caller<'a> {
-    pub(super) fn new(env: &'a SimEnv, shared: &'a Shared, opened: &'a Rc<Opened>, id: StepId, api: Api) -> Caller<'a> {
+    pub(super) fn new(env: &'a Env, shared: &'a Shared, opened: &'a Rc<Opened>, id: StepId, api: Api) -> Caller<'a> {
         let poller = Poller::new(api == Api::Cancelled, u64::from(id) << 16 | u64::from(shared.keys().count()));
         Caller { env, shared, opened, id, poller, api }
     }
@@ -216,7 +218,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Returns the async database if this step uses it.
-    pub(super) fn async_db(&self) -> Option<&'a AsyncDb<SimEnv>> {
+    pub(super) fn async_db(&self) -> Option<&'a AsyncDb> {
         if self.api == Api::Blocking { None } else { self.opened.db.as_ref() }
     }
 

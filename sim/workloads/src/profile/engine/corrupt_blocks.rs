@@ -8,12 +8,12 @@
 
 use super::Shared;
 use super::repair::has_injected_corruption;
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
-use aidb::{Durability, Engine, Options, Release, Result};
+use aidb::env::{Env, OpenMode};
+use aidb::{DB, Durability, Options, Release, Result};
 use aidb_engine::lsm::table::salvage::Salvage;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -24,7 +24,7 @@ const OPENINGS: u32 = 4;
 const ROUNDS: u32 = 3;
 const WRITES_MAX: u64 = 30;
 
-pub(super) fn check(env: &SimEnv, shared: &Shared) {
+pub(super) fn check(env: &Env, shared: &Shared) {
     let mut random = Salted::new(roll(world().seed(), "corrupt blocks", 0));
     if !random.one_in(TRIAL_ONE_IN) || has_injected_corruption() {
         return;
@@ -48,7 +48,7 @@ pub(super) fn check(env: &SimEnv, shared: &Shared) {
 }
 
 struct Trial<'a> {
-    env: &'a SimEnv,
+    env: &'a Env,
     shared: &'a Shared,
     random: Salted,
     options: Options,
@@ -62,7 +62,7 @@ struct Trial<'a> {
 impl Trial<'_> {
     fn run(&mut self) -> Result<()> {
         for opening in 1..=OPENINGS {
-            let db = Engine::open_in(self.env.clone(), DIR, self.options.clone())?;
+            let db = DB::open_in(self.env.clone(), DIR, self.options.clone())?;
             for _ in 0..ROUNDS {
                 self.round(&db)?;
             }
@@ -79,7 +79,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn round(&mut self, db: &Engine<SimEnv>) -> Result<()> {
+    fn round(&mut self, db: &DB) -> Result<()> {
         let snapshot = self.random.one_in(3).then(|| (db.snapshot(), self.values.clone()));
         for _ in 0..self.random.below(WRITES_MAX) {
             self.write(db)?;
@@ -110,7 +110,7 @@ impl Trial<'_> {
         self.random.below(KEYS.into()) as u8
     }
 
-    fn write(&mut self, db: &Engine<SimEnv>) -> Result<()> {
+    fn write(&mut self, db: &DB) -> Result<()> {
         let key = self.key();
         let value = self.random.bits().to_string().repeat(1 + self.random.below(3) as usize).into_bytes();
         match self.random.below(20) {
@@ -177,7 +177,7 @@ impl Trial<'_> {
     }
 
     /// Reads every key, and scans in both directions. Returns the keys that fail.
-    fn check_reads(&mut self, db: &Engine<SimEnv>) -> Result<Vec<u8>> {
+    fn check_reads(&mut self, db: &DB) -> Result<Vec<u8>> {
         let mut failing = Vec::new();
         for key in 0..KEYS {
             match self.unless_corrupt(db.get([key]))? {
@@ -208,7 +208,7 @@ impl Trial<'_> {
     }
 
     /// Discards while another thread overwrites a key, which must keep its new value.
-    fn discard(&mut self, db: &Engine<SimEnv>) -> Result<()> {
+    fn discard(&mut self, db: &DB) -> Result<()> {
         let failing = self.check_reads(db)?;
         let key = if failing.is_empty() { self.key() } else { self.random.pick(&failing) };
         let written = std::rc::Rc::new(std::cell::Cell::new(None));

@@ -8,9 +8,9 @@
 use super::Shared;
 use super::op::Way;
 use crate::check::value::StepId;
-use aidb::lsm::{Engine, Options, TransactionOptions, Value};
+use aidb::lsm::{DB, Options, TransactionOptions, Value};
 use aidb::{Error, ErrorKind, Result};
-use aidb_sim::SimEnv;
+use aidb_env::Env;
 use aidb_sim::runtime::env::is_damaged;
 use std::collections::BTreeSet;
 
@@ -58,12 +58,12 @@ impl CounterHistory {
 }
 
 /// Opens the counter, if the workload has one, and checks its value.
-pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
+pub(super) fn open(env: &Env, shared: &Shared) -> Option<DB> {
     if !shared.plan().workload.counts() {
         return None;
     }
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
-    let opened = Engine::open_in(env.clone(), DIR, options).and_then(|engine| {
+    let opened = DB::open_in(env.clone(), DIR, options).and_then(|engine| {
         let value = number(engine.get(KEY)?.as_deref())?;
         Ok((engine, value))
     });
@@ -82,7 +82,7 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
 }
 
 /// Increments the counter once.
-pub(super) fn increment(shared: &Shared, engine: &Engine<SimEnv>, id: StepId, way: Way) {
+pub(super) fn increment(shared: &Shared, engine: &DB, id: StepId, way: Way) {
     shared.with(|state| state.own.counted.attempts += 1);
     let result = match way {
         Way::Transact { pessimistic } => transact(engine, pessimistic).map(Some),
@@ -106,7 +106,7 @@ fn check_counter(shared: &Shared, rule: impl FnOnce(&mut CounterHistory) -> std:
     }
 }
 
-fn transact(engine: &Engine<SimEnv>, pessimistic: bool) -> Result<u64> {
+fn transact(engine: &DB, pessimistic: bool) -> Result<u64> {
     let options = TransactionOptions { pessimistic, ..TransactionOptions::default() };
     engine.transact(options, |transaction| {
         let value: Option<Value> = match pessimistic {
@@ -120,7 +120,7 @@ fn transact(engine: &Engine<SimEnv>, pessimistic: bool) -> Result<u64> {
 }
 
 /// Increments with compare-and-set. Returns the previous value, or `None` if every attempt lost a race.
-fn increment_with_cas(engine: &Engine<SimEnv>) -> Result<Option<u64>> {
+fn increment_with_cas(engine: &DB) -> Result<Option<u64>> {
     for _ in 0..CAS_ATTEMPTS_MAX {
         let value = engine.get(KEY)?;
         let before = number(value.as_deref())?;

@@ -14,21 +14,20 @@ use super::space::{Entries, Source};
 use crate::check::history::{Promise, Sight, Time, View};
 use crate::check::value::KeyId;
 use aidb::async_db::AsyncSnapshot;
-use aidb::env::Env;
 use aidb::lsm::{CompactionPause, Cursor};
-use aidb::{Engine, ReadOnly, Result, Snapshot, Transaction, TransactionOptions};
-use aidb_sim::SimEnv;
+use aidb::{DB, ReadOnly, Result, Snapshot, Transaction, TransactionOptions};
+use aidb_sim::Simulated;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::time::Duration;
 
 pub(super) enum Handle {
-    Snapshot(Snapshot<SimEnv>),
-    AsyncSnapshot(AsyncSnapshot<SimEnv>),
-    Transaction(Box<RefCell<Transaction<SimEnv>>>),
-    ReadOnly(ReadOnly<SimEnv>),
+    Snapshot(Snapshot),
+    AsyncSnapshot(AsyncSnapshot),
+    Transaction(Box<RefCell<Transaction>>),
+    ReadOnly(ReadOnly),
     /// Cannot be refreshed.
-    ReadOnlySnapshot(ReadOnly<SimEnv>),
+    ReadOnlySnapshot(ReadOnly),
     /// An unbounded cursor, and the keys of its keyspace.
     Cursor(Box<RefCell<Cursor>>, Range<KeyId>),
 }
@@ -44,7 +43,7 @@ impl Held {
         matches!(self.handle, Handle::ReadOnly(_))
     }
 
-    fn read_only((instance, view): (ReadOnly<SimEnv>, usize)) -> Held {
+    fn read_only((instance, view): (ReadOnly, usize)) -> Held {
         Held { handle: Handle::ReadOnly(instance), view }
     }
 }
@@ -52,7 +51,7 @@ impl Held {
 #[derive(Default)]
 pub(super) struct Slots {
     held: [Option<Held>; SLOTS],
-    pauses: [Option<CompactionPause<SimEnv>>; SLOTS],
+    pauses: [Option<CompactionPause>; SLOTS],
 }
 
 impl Slots {
@@ -133,7 +132,7 @@ impl Caller<'_> {
         Ok(self.held(called, None, Handle::Cursor(Box::new(iterator.into_cursor()?.into()), part.keys.clone())))
     }
 
-    fn pause_compactions(&self) -> Result<CompactionPause<SimEnv>> {
+    fn pause_compactions(&self) -> Result<CompactionPause> {
         let engine = &self.opened.engine;
         let pause = engine.pause_compactions()?;
         // Another client could compact manually.
@@ -146,7 +145,7 @@ impl Caller<'_> {
     }
 
     /// Reads everything through a read-only instance, which usually is the `previous` one after a refresh.
-    pub(super) fn look(&self, previous: Option<ReadOnly<SimEnv>>) -> Result<ReadOnly<SimEnv>> {
+    pub(super) fn look(&self, previous: Option<ReadOnly>) -> Result<ReadOnly> {
         let (instance, view) = match previous {
             Some(instance) if !self.id.is_multiple_of(3) => self.read_only(|| instance.refresh().map(|_| instance))?,
             previous => {
@@ -166,18 +165,18 @@ impl Caller<'_> {
         Ok(instance)
     }
 
-    fn open_read_only(&self) -> Result<(ReadOnly<SimEnv>, usize)> {
+    fn open_read_only(&self) -> Result<(ReadOnly, usize)> {
         let mut options = self.workload().engine_options(self.env.incarnation());
         // A reader need not have the writer's options.
         if self.id % 2 == 1 {
             options.memtable_bytes = 4 << 10;
             options.block_cache_bytes = 0;
         }
-        self.read_only(|| Engine::open_read_only_in(self.env.clone(), DIR, options))
+        self.read_only(|| DB::open_read_only_in(self.env.clone(), DIR, options))
     }
 
     /// Records the view of the instance that `scan` opens or refreshes.
-    fn read_only(&self, scan: impl FnOnce() -> Result<ReadOnly<SimEnv>>) -> Result<(ReadOnly<SimEnv>, usize)> {
+    fn read_only(&self, scan: impl FnOnce() -> Result<ReadOnly>) -> Result<(ReadOnly, usize)> {
         let step = self.id;
         let seq_min = self.shared.with(|state| {
             let history = &mut state.history;

@@ -16,8 +16,9 @@ use super::repair::has_injected_corruption;
 use super::workload::IdleJob;
 use crate::check::value::{KeyId, Stamp, StepId};
 use aidb::Result;
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::OpenMode;
 use aidb_engine::log::verify::verify;
+use aidb_sim::Simulated;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

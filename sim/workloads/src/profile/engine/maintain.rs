@@ -9,6 +9,7 @@ use crate::check::secrets;
 use crate::check::value::KeyId;
 use aidb::{Result, TransactionOptions};
 use aidb_engine::lsm::DiskLimit;
+use aidb_sim::Simulated;
 use aidb_sim::host::block_on;
 
 impl Caller<'_> {

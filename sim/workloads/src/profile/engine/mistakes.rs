@@ -14,12 +14,12 @@
 
 use super::{Shared, may_lack_space};
 use aidb::backup::{list_in, purge_in, restore_in};
-use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
+use aidb::env::{Env, OpenMode};
 use aidb::lsm::repair_in;
-use aidb::{Engine, Error, ErrorKind, MapDef, Options, RepairOptions, Result};
+use aidb::{DB, Error, ErrorKind, MapDef, Options, RepairOptions, Result};
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -29,10 +29,10 @@ const BACKUPS: &str = "/mistakes/backups";
 const ROWS: MapDef<u64, Vec<u8>> = MapDef::new("rows");
 
 struct Trial<'a> {
-    env: &'a SimEnv,
+    env: &'a Env,
     shared: &'a Shared,
     random: Salted,
-    db: Engine<SimEnv>,
+    db: DB,
     dirs_made: u32,
     ids: BTreeSet<u64>,
     has_lost_data: bool,
@@ -41,7 +41,7 @@ struct Trial<'a> {
     checkpoint: Option<PathBuf>,
 }
 
-pub(super) fn check(env: &SimEnv, shared: &Shared) {
+pub(super) fn check(env: &Env, shared: &Shared) {
     let mut random = Salted::new(roll(world().seed(), "mistakes", 0));
     if !random.one_in(TRIAL_ONE_IN) || shared.failed() || may_lack_space(env) {
         return;
@@ -56,12 +56,12 @@ fn options() -> Options {
     Options { separated_value_bytes_min: Some(1000), ..sizes }
 }
 
-fn run(env: &SimEnv, shared: &Shared, random: Salted) -> Result<()> {
+fn run(env: &Env, shared: &Shared, random: Salted) -> Result<()> {
     let mut trial = Trial {
         env,
         shared,
         random,
-        db: Engine::open_in(env.clone(), "/mistakes/0", options())?,
+        db: DB::open_in(env.clone(), "/mistakes/0", options())?,
         dirs_made: 0,
         ids: BTreeSet::new(),
         has_lost_data: false,
@@ -91,8 +91,8 @@ impl Trial<'_> {
         PathBuf::from(format!("/mistakes/{}", self.dirs_made))
     }
 
-    fn open(&self, dir: &Path) -> Result<Engine<SimEnv>> {
-        Engine::open_in(self.env.clone(), dir, options())
+    fn open(&self, dir: &Path) -> Result<DB> {
+        DB::open_in(self.env.clone(), dir, options())
     }
 
     fn note_id(&mut self, id: u64) {

@@ -69,8 +69,8 @@ use super::focus::{self, Focus, is_mixed, one_of, world};
 use super::table::{Combination, Table, rows};
 use super::{Run, drive, shared};
 use crate::check::watches::WatchHistory;
-use aidb::env::{Disk, Env};
-use aidb_sim::{Fault, FaultConfig, Rate, SimEnv, WorldConfig, roll};
+use aidb::env::Env;
+use aidb_sim::{Fault, FaultConfig, Rate, Simulated, WorldConfig, roll};
 use arbitrary::Unstructured;
 use op::{Api, Call, Change};
 use std::collections::BTreeSet;
@@ -262,7 +262,7 @@ pub(crate) fn run(world: &WorldConfig, workload: &EngineWorkload) -> Run {
 }
 
 /// Returns whether the disk is small or has been full, in which case the engine silently relaxes some guarantees.
-fn may_lack_space(env: &SimEnv) -> bool {
+fn may_lack_space(env: &Env) -> bool {
     let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
     was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
 }

@@ -2,19 +2,20 @@
 
 use super::Shared;
 use crate::profile::moved_dirs::{self, Store};
-use aidb::{ColdStorage, Durability, Engine, Options, Result, WriteBatch, WriteOptions};
-use aidb_sim::SimEnv;
+use aidb::{ColdStorage, DB, Durability, Options, Result, WriteBatch, WriteOptions};
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use std::collections::BTreeSet;
 
-pub(super) fn check(env: &SimEnv, shared: &Shared) {
+pub(super) fn check(env: &Env, shared: &Shared) {
     let options = shared.plan().workload.options.options(env.incarnation());
     moved_dirs::check(env, shared, &|dir, cold| {
         let options = Options { cold: cold.map(ColdStorage::at), compaction_filter: None, ..options.clone() };
-        Engine::open_in(env.clone(), dir, options)
+        DB::open_in(env.clone(), dir, options)
     });
 }
 
-impl Store for Engine<SimEnv> {
+impl Store for DB {
     const LOG_DIR: &str = "wal";
     const HAS_COLD_DIR: bool = true;
     const KEEPS_FILES_OPEN: bool = true;

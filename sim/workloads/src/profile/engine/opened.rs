@@ -15,8 +15,9 @@ use crate::check::durability::Content;
 use crate::check::events::Told;
 use crate::check::format_markers;
 use crate::check::value::{KeyId, KeyShape, StepId};
-use aidb::{AsyncDb, DB, Durability, Engine, Options, PrefixFilter, Result, WriteBatch};
-use aidb_sim::SimEnv;
+use aidb::{AsyncDb, DB, Durability, Options, PrefixFilter, Result, WriteBatch};
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::host::block_on;
 use std::ops::Range;
 use std::path::Path;
@@ -27,16 +28,16 @@ pub(super) const CHUNK_BYTES: u32 = 31;
 const SECOND_KEYSPACE: &str = "twin";
 
 pub(super) struct Opened {
-    pub(super) engine: Engine<SimEnv>,
+    pub(super) engine: DB,
     /// Present if the workload uses the async API.
-    pub(super) db: Option<AsyncDb<SimEnv>>,
+    pub(super) db: Option<AsyncDb>,
     pub(super) spaces: Spaces,
     /// The events that the engine's listener received, if it has one.
     pub(super) event_log: Option<Told>,
     /// The release of the application, which each recovery increments.
     pub(super) release: u32,
     /// The separate database of `counter.rs`.
-    pub(super) counter: Option<Engine<SimEnv>>,
+    pub(super) counter: Option<DB>,
     pub(super) shop: Option<Shop>,
 }
 
@@ -96,7 +97,7 @@ impl Spaces {
 
 impl Opened {
     /// Opens the database. Some options vary with the number of earlier recoveries.
-    pub(super) fn open(env: &SimEnv, shared: &Shared) -> Result<Opened> {
+    pub(super) fn open(env: &Env, shared: &Shared) -> Result<Opened> {
         let workload = &shared.plan().workload;
         let (opening, had_data) = shared.with(|state| (state.counts.recoveries, !state.history.base.is_empty()));
         let event_log = workload.options.listener.then(Told::default);
@@ -132,18 +133,13 @@ impl Opened {
     }
 
     /// Opens the checkpoint or restored backup in `dir`.
-    pub(super) fn open_copy(env: &SimEnv, shared: &Shared, dir: &Path, release: u32) -> Result<Opened> {
+    pub(super) fn open_copy(env: &Env, shared: &Shared, dir: &Path, release: u32) -> Result<Opened> {
         let options = Options { create_if_missing: false, ..shared.plan().workload.engine_options(env.incarnation()) };
         format_markers::check_dir(0, dir, options.encryption.as_ref());
-        Opened::with_spaces(shared, Engine::open_in(env.clone(), dir, options)?, None, release)
+        Opened::with_spaces(shared, DB::open_in(env.clone(), dir, options)?, None, release)
     }
 
-    fn with_spaces(
-        shared: &Shared,
-        engine: Engine<SimEnv>,
-        db: Option<AsyncDb<SimEnv>>,
-        release: u32,
-    ) -> Result<Opened> {
+    fn with_spaces(shared: &Shared, engine: DB, db: Option<AsyncDb>, release: u32) -> Result<Opened> {
         let workload = &shared.plan().workload;
         let keys = &shared.plan().fixed;
         let raw = |keyspace, async_keyspace| -> Arc<dyn Space> {

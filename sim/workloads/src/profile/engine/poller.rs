@@ -6,7 +6,8 @@ use super::op::Scan;
 use super::space::{Entries, Pair};
 use aidb::Result;
 use aidb::env::Env;
-use aidb_sim::SimEnv;
+use aidb_env::hooks;
+use aidb_sim::Simulated;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::{block_on, world};
 use std::cell::RefCell;
@@ -65,11 +66,11 @@ impl Poller {
     }
 
     fn after_cancel(&self) {
-        SimEnv::RUNNING.reached("async.cancelled");
+        hooks::reached("async.cancelled");
         // The job may be queued, running or finished by the time its future is dropped.
         let delay_log2 = self.random.borrow_mut().below(24);
         if delay_log2 < 12 {
-            SimEnv::RUNNING.sleep(Duration::from_micros(1 << delay_log2));
+            Env::current().sleep(Duration::from_micros(1 << delay_log2));
         }
     }
 
@@ -81,7 +82,7 @@ impl Poller {
 
     pub(super) fn entries<'a, T: 'a>(
         &'a self,
-        mut stream: aidb::async_db::Scan<T, SimEnv>,
+        mut stream: aidb::async_db::Scan<T>,
         scan: &Scan,
         pair: impl Fn(T) -> Pair + 'a,
     ) -> Result<Entries<'a>> {
@@ -107,7 +108,7 @@ impl Poller {
         // The database is so small that, with the default chunk size, nearly every scan would have only one await
         // point.
         let chunk_bytes = self.pick(&[1, 1, 300, 1 << 20]);
-        let node = SimEnv::RUNNING.process().node;
+        let node = Env::current().process().node;
         world().machines.borrow_mut().get(node).limits.insert("async.chunk_bytes", chunk_bytes);
 
         let mut has_ended = false;

@@ -14,9 +14,10 @@ use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
 use crate::check::{format_markers, secrets};
 use crate::profile::shared;
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb_engine::lsm::DiskLimit;
-use aidb_sim::{Harness, SimEnv};
+use aidb_sim::runtime::disk::deny_space_to_jobs;
+use aidb_sim::{Harness, Simulated};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,13 +57,13 @@ impl shared::Subject for Subject {
     }
 
     /// Opens the database, serves the clients, and then closes or drops it. Returns whether the process should exit.
-    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+    fn serve_once(env: &Env, shared: &Shared) -> bool {
         let Some(opened) = recover(env, shared, false) else { return true };
         let env = &opened.engine.env().hold_dir(DIR.as_ref()).expect("the database is open");
-        env.disk().displace(true);
+        env.sim_disk().displace(true);
         let watchers = Rc::default();
         shared.run_clients(env, |number| Client::new(env, shared, &opened, number, &watchers), Client::step);
-        env.deny_space_to_jobs(false);
+        deny_space_to_jobs(false);
         watcher::check_delivery(env, shared);
 
         let is_done = if shared.failed() {
@@ -75,7 +76,7 @@ impl shared::Subject for Subject {
         for watcher in watchers.take() {
             watcher.join();
         }
-        env.disk().displace(false);
+        env.sim_disk().displace(false);
         is_done
     }
 
@@ -85,7 +86,7 @@ impl shared::Subject for Subject {
 
     /// Runs the process one last time, without faults. The recovered database must accept a write and give it the
     /// highest sequence number, and then be sound.
-    fn finish(env: &SimEnv, shared: &Shared) {
+    fn finish(env: &Env, shared: &Shared) {
         let Some(opened) = recover(env, shared, true) else { return };
         let caller = Caller::new(env, shared, &opened, INTERNAL_STEP, Api::Blocking);
         caller.flush();
@@ -126,8 +127,8 @@ impl shared::Subject for Subject {
 
 /// Opens the database, checks it against the oracle, and makes it the baseline for a new history. If that fails after
 /// the open, `closes_on_failure` decides whether the database is closed or dropped.
-fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<Opened>> {
-    env.deny_space_to_jobs(false);
+fn recover(env: &Env, shared: &Shared, closes_on_failure: bool) -> Option<Rc<Opened>> {
+    deny_space_to_jobs(false);
     let opening = shared.with(|state| state.counts.recoveries);
     let mut opened = shared.open(env, || Opened::open(env, shared))?;
     // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
@@ -159,7 +160,7 @@ fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<
 }
 
 /// Returns false if reading fails or a checker does.
-fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
+fn check_recovery(env: &Env, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| opened.read_content(shared, backward)) else { return false };
     backups::check_all(env, shared);
     if let Err(error) = scratch::check_recovered(shared, &opened.engine) {
@@ -179,7 +180,7 @@ fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
 }
 
 /// Closes or drops the database. After a close, waits for the listener's final event and then checks all events.
-fn shut_down(env: &SimEnv, shared: &Shared, opened: Rc<Opened>, close: bool, api: Api) {
+fn shut_down(env: &Env, shared: &Shared, opened: Rc<Opened>, close: bool, api: Api) {
     let id = FIRST_CLOSING_ID + shared.with(|state| state.counts.recoveries) as StepId;
     let caller = Caller::new(env, shared, &opened, id, api);
     let statistics = shared.leave(&opened.engine, || {

@@ -9,9 +9,8 @@ use super::watcher::AnyWatcher;
 use crate::check::value::{KeyId, Keys, Stamp, encode};
 use aidb::async_db::{AsyncSnapshot, AsyncView};
 use aidb::lsm::CommitInfo;
-use aidb::{AsyncKeyspace, DbIterator, Engine, Entry, Keyspace, ReadOnly, Readable, Result, Snapshot};
+use aidb::{AsyncKeyspace, DB, DbIterator, Entry, Keyspace, ReadOnly, Readable, Result, Snapshot};
 use aidb::{Transaction, Value, WatchEvent, WriteBatch};
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use std::borrow::Borrow;
 use std::marker::PhantomData;
@@ -20,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct RawSpace {
-    pub(super) engine: Engine<SimEnv>,
+    pub(super) engine: DB,
     /// `None` for the default keyspace, which has calls of its own.
-    pub(super) keyspace: Option<Keyspace<SimEnv>>,
+    pub(super) keyspace: Option<Keyspace>,
     /// Present if the workload uses the async API.
-    pub(super) async_keyspace: Option<AsyncKeyspace<SimEnv>>,
+    pub(super) async_keyspace: Option<AsyncKeyspace>,
     pub(super) keys: Arc<Keys>,
 }
 
@@ -60,7 +59,7 @@ macro_rules! apply {
 
 /// Adds `$edit` to a batch or transaction, whose `delete_range_in` has these `$generic` arguments.
 macro_rules! add {
-    ($target:expr, $keyspace:expr, $keys:expr, $edit:expr, <$($generic:ty),+>) => {
+    ($target:expr, $keyspace:expr, $keys:expr, $edit:expr) => {
         match ($edit, $keyspace) {
             (Edit::Put { key, stamp, ttl: None }, None) => $target.put($keys.bytes(key), encode(key, stamp)),
             (Edit::Put { key, stamp, ttl: None }, Some(keyspace)) => {
@@ -80,14 +79,14 @@ macro_rules! add {
             (Edit::Delete { key }, Some(keyspace)) => $target.delete_in(keyspace, $keys.bytes(key)),
             (Edit::DeleteRange(span), None) => $target.delete_range::<&[u8]>(span.byte_bounds(&$keys)),
             (Edit::DeleteRange(span), Some(keyspace)) => {
-                $target.delete_range_in::<$($generic),+>(keyspace, span.byte_bounds(&$keys))
+                $target.delete_range_in::<&[u8]>(keyspace, span.byte_bounds(&$keys))
             }
         }
     };
 }
 
 impl RawSpace {
-    fn async_keyspace(&self) -> &AsyncKeyspace<SimEnv> {
+    fn async_keyspace(&self) -> &AsyncKeyspace {
         self.async_keyspace.as_ref().expect("the workload uses the async API")
     }
 
@@ -110,7 +109,7 @@ impl RawSpace {
 }
 
 impl Space for RawSpace {
-    fn keyspace(&self) -> Option<&Keyspace<SimEnv>> {
+    fn keyspace(&self) -> Option<&Keyspace> {
         self.keyspace.as_ref()
     }
 
@@ -122,11 +121,11 @@ impl Space for RawSpace {
         Box::pin(async move { apply!(self.async_keyspace(), self.keys, edit, .await) })
     }
 
-    fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()> {
-        add!(txn, &self.keyspace, self.keys, edit, <&[u8]>)
+    fn apply_in(&self, txn: &mut Transaction, edit: Edit) -> Result<()> {
+        add!(txn, &self.keyspace, self.keys, edit)
     }
 
-    fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, lock: Lock) -> Result<Option<Bytes>> {
+    fn get_locked(&self, txn: &mut Transaction, key: KeyId, lock: Lock) -> Result<Option<Bytes>> {
         let key = self.keys.bytes(key);
         let value = match (lock == Lock::Share, &self.keyspace) {
             (true, None) => txn.get_for_share(key),
@@ -140,16 +139,14 @@ impl Space for RawSpace {
     fn reader<'a>(&'a self, source: Source<'a>) -> Result<Box<dyn Reader + 'a>> {
         let keys = &*self.keys;
         Ok(match (source, &self.keyspace) {
-            (Source::Latest, None) => reader::<Engine<SimEnv>>(&self.engine, keys),
-            (Source::Latest, Some(keyspace)) => reader::<Keyspace<SimEnv>>(keyspace, keys),
-            (Source::Snapshot(snapshot), None) => reader::<Snapshot<SimEnv>>(snapshot, keys),
-            (Source::Snapshot(snapshot), Some(keyspace)) => reader::<Snapshot<SimEnv>>(snapshot.of(keyspace)?, keys),
-            (Source::Transaction(txn), None) => reader::<Transaction<SimEnv>>(&*txn, keys),
+            (Source::Latest, None) => reader::<DB>(&self.engine, keys),
+            (Source::Latest, Some(keyspace)) => reader::<Keyspace>(keyspace, keys),
+            (Source::Snapshot(snapshot), None) => reader::<Snapshot>(snapshot, keys),
+            (Source::Snapshot(snapshot), Some(keyspace)) => reader::<Snapshot>(snapshot.of(keyspace)?, keys),
+            (Source::Transaction(txn), None) => reader::<Transaction>(&*txn, keys),
             (Source::Transaction(txn), Some(keyspace)) => Box::new(KeyspaceInTransaction { txn, keyspace, keys }),
-            (Source::ReadOnly(view), None) => reader::<ReadOnly<SimEnv>>(view, keys),
-            (Source::ReadOnly(view), Some(keyspace)) => {
-                reader::<ReadOnly<SimEnv>>(view.keyspace(keyspace.name())?, keys)
-            }
+            (Source::ReadOnly(view), None) => reader::<ReadOnly>(view, keys),
+            (Source::ReadOnly(view), Some(keyspace)) => reader::<ReadOnly>(view.keyspace(keyspace.name())?, keys),
             (Source::Async(poller, snapshot), _) => {
                 let keyspace = self.async_keyspace();
                 let view = snapshot.map_or_else(|| AsyncView::clone(keyspace), |snapshot| snapshot.keyspace(keyspace));
@@ -165,7 +162,7 @@ impl Space for RawSpace {
 
 impl Unindexed for RawSpace {
     fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()> {
-        add!(batch, &self.keyspace, self.keys, edit, <_, &[u8]>);
+        add!(batch, &self.keyspace, self.keys, edit);
         Ok(())
     }
 
@@ -174,7 +171,7 @@ impl Unindexed for RawSpace {
         on_keyspace!(&self.keyspace, &self.engine, handle => handle.ingest(entries))
     }
 
-    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot<SimEnv>, Box<dyn Events>)> {
+    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot, Box<dyn Events>)> {
         let (snapshot, watcher) = on_keyspace!(&self.keyspace, &self.engine, handle => match span.prefix(&self.keys) {
             Some(prefix) => handle.watch_prefix(prefix),
             None => handle.watch(span.byte_bounds(&self.keys)),
@@ -182,7 +179,7 @@ impl Unindexed for RawSpace {
         Ok((snapshot, self.events(AnyWatcher::Blocking(watcher), buffer_bytes)))
     }
 
-    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot<SimEnv>, Box<dyn Events>)> {
+    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot, Box<dyn Events>)> {
         let (snapshot, watcher) = match span.prefix(&self.keys) {
             Some(prefix) => block_on(self.async_keyspace().watch_prefix(prefix)),
             None => block_on(self.async_keyspace().watch(span.byte_bounds(&self.keys))),
@@ -255,7 +252,7 @@ trait Handle: Readable {
 
 macro_rules! handles {
     ($($handle:ident),*) => {$(
-        impl Handle for $handle<SimEnv> {
+        impl Handle for $handle {
             fn get_many(&self, keys: Vec<&[u8]>) -> Result<Vec<Option<Value>>> {
                 self.multi_get(keys)
             }
@@ -283,7 +280,7 @@ macro_rules! handles {
         }
     )*};
 }
-handles!(Engine, Keyspace, Snapshot, Transaction, ReadOnly);
+handles!(DB, Keyspace, Snapshot, Transaction, ReadOnly);
 
 impl<H: Handle, B: Borrow<H>> HandleReader<'_, H, B> {
     fn iterator(&self, scan: &Scan) -> Result<DbIterator> {
@@ -328,8 +325,8 @@ impl<H: Handle, B: Borrow<H>> Reader for HandleReader<'_, H, B> {
 }
 
 struct KeyspaceInTransaction<'a> {
-    txn: &'a Transaction<SimEnv>,
-    keyspace: &'a Keyspace<SimEnv>,
+    txn: &'a Transaction,
+    keyspace: &'a Keyspace,
     keys: &'a Keys,
 }
 
@@ -380,13 +377,13 @@ impl Reader for KeyspaceInTransaction<'_> {
 }
 
 struct AsyncReader<'a> {
-    view: AsyncView<SimEnv>,
+    view: AsyncView,
     poller: &'a Poller,
     keys: &'a Keys,
 }
 
 impl AsyncReader<'_> {
-    fn stream(&self, span: Span) -> aidb::async_db::Scan<Entry, SimEnv> {
+    fn stream(&self, span: Span) -> aidb::async_db::Scan<Entry> {
         match (span.prefix(self.keys), span.byte_bounds(self.keys)) {
             (Some(prefix), _) => self.view.prefix(prefix),
             (_, (Bound::Unbounded, Bound::Unbounded)) => self.view.iter(),

@@ -14,11 +14,11 @@ use crate::check::value::{KeyId, Keys, Stamp, StepId, decode};
 use crate::check::watches::{Events, WatchHistory};
 use crate::check::{bank, cycles, model, scrub, serial, survival};
 use crate::profile::shared::is_permanent;
-use aidb::env::{Disk, Env, read_file};
-use aidb::lsm::{CommitInfo, Engine, Statistics};
+use aidb::env::{Env, read_file};
+use aidb::lsm::{CommitInfo, DB, Statistics};
 use aidb::{Error, ErrorKind};
 use aidb_sim::runtime::env::check_expiry_clock;
-use aidb_sim::{Harness, SimEnv, Violation};
+use aidb_sim::{Harness, Violation};
 use std::path::Path;
 
 /// The database directory.
@@ -74,7 +74,7 @@ impl Shared {
     }
 
     /// Opens the database, retrying transient errors. A `Poisoned` error from one attempt does not carry over.
-    pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
+    pub(super) fn open<T>(&self, env: &Env, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
         self.with(|state| {
             state.write_failed_at = None;
             state.own.kept.poisoned = None;
@@ -304,11 +304,7 @@ impl Shared {
     }
 
     /// Reads every entry with `read`, whose argument says whether to go backwards, and retries after an error.
-    pub(super) fn read_all(
-        &self,
-        env: &SimEnv,
-        read: impl Fn(bool) -> aidb::Result<Option<Content>>,
-    ) -> Option<Content> {
+    pub(super) fn read_all(&self, env: &Env, read: impl Fn(bool) -> aidb::Result<Option<Content>>) -> Option<Content> {
         let backward = self.with(|state| state.counts.recoveries % 3 == 1);
         self.retry(env, "reading everything", Error::is_corruption, || read(backward)).flatten()
     }
@@ -330,18 +326,14 @@ impl Shared {
     }
 
     /// Checks the engine's expiry clock.
-    pub(super) fn check_expiry_clock(&self, engine: &Engine<SimEnv>) {
+    pub(super) fn check_expiry_clock(&self, engine: &DB) {
         if let Err(message) = check_expiry_clock(engine.clock()) {
             self.fail("clock", message);
         }
     }
 
     /// Returns the database's last statistics. `close` returns the result of closing it, or `None` to drop it.
-    pub(super) fn leave(
-        &self,
-        engine: &Engine<SimEnv>,
-        close: impl FnOnce() -> Option<aidb::Result<()>>,
-    ) -> Statistics {
+    pub(super) fn leave(&self, engine: &DB, close: impl FnOnce() -> Option<aidb::Result<()>>) -> Statistics {
         // Read the clock before closing, because the next open resumes from the time saved during the close.
         self.check_expiry_clock(engine);
         let closed = close();

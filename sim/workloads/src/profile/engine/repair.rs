@@ -17,12 +17,12 @@ use crate::check::format_markers;
 use crate::check::text::Text;
 use crate::check::value::StepId;
 use crate::profile::shared::ATTEMPTS;
-use aidb::env::{Disk, Env, read_file, write_file_atomic};
-use aidb::lsm::{Engine, Options};
+use aidb::env::{Env, read_file, write_file_atomic};
+use aidb::lsm::{DB, Options};
 use aidb::{Error, ErrorKind};
 use aidb_engine::base::hash::hash64;
 use aidb_engine::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
-use aidb_sim::{Fault, SimEnv};
+use aidb_sim::{Fault, Simulated};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -82,7 +82,7 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
 }
 
 /// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted repair test.
-pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
+pub(super) fn check(env: &Env, shared: &Shared, step: StepId, dir: &Path) {
     // A typed map has a test of its own, and vanishing values would invalidate the comparison.
     let workload = &shared.plan().workload;
     if workload.is_typed() || workload.values_can_vanish() {
@@ -112,11 +112,11 @@ pub(super) fn has_injected_corruption() -> bool {
 }
 
 /// Returns the number of read errors injected so far.
-pub(super) fn failed_reads(env: &SimEnv) -> usize {
+pub(super) fn failed_reads(env: &Env) -> usize {
     env.fired().iter().filter(|event| matches!(event.fault, Fault::ReadError { .. })).count()
 }
 
-fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
+fn resume(env: &Env, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
     let options = shared.plan().workload.engine_options(env.incarnation());
     let repair = |dry_run| repair_in(env, dir, RepairOptions { dry_run, options: options.clone() });
     let new_trial = Trial { step, before: None, log_is_damaged: false, losses: None };
@@ -176,7 +176,7 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
 
 /// Builds up MANIFEST edits for the corruption to lose. Compacts the database, and then usually rewrites all entries
 /// one range at a time, so that their tables move down the levels unchanged.
-fn rewrite_contents(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
+fn rewrite_contents(engine: &DB, step: StepId) -> aidb::Result<()> {
     engine.force_compaction()?;
     let entries = engine.iter().collect::<aidb::Result<Vec<_>>>()?;
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
@@ -198,14 +198,14 @@ fn rewrite_contents(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
 
 /// Opens the database, runs `prepare`, then reads the default keyspace and validates its integrity.
 fn read(
-    env: &SimEnv,
+    env: &Env,
     shared: &Shared,
     dir: &Path,
     options: &Options,
-    prepare: impl FnOnce(&Engine<SimEnv>) -> aidb::Result<()>,
+    prepare: impl FnOnce(&DB) -> aidb::Result<()>,
 ) -> aidb::Result<Option<Content>> {
     format_markers::check_dir(0, dir, options.encryption.as_ref());
-    let engine = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..options.clone() })?;
+    let engine = DB::open_in(env.clone(), dir, Options { create_if_missing: false, ..options.clone() })?;
     prepare(&engine)?;
     let content = shared.read_once(Entries::Raw(engine.iter()), false)?;
     let report = engine.validate_integrity()?;
@@ -214,7 +214,7 @@ fn read(
 }
 
 /// Picks a file in `dir` or its WAL directory, deterministically from `step`.
-fn choose_file(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
+fn choose_file(env: &Env, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
     let mut paths = Vec::new();
     for dir in [dir.to_owned(), dir.join("wal")] {
         let entries = env.disk().list(&dir).map_err(|error| Error::io("list", &dir, error))?;
@@ -241,7 +241,7 @@ fn corruption(step: StepId) -> Corruption {
 }
 
 /// Deletes the file, truncates it or flips a bit in it, depending on `step`.
-fn corrupt_file(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
+fn corrupt_file(env: &Env, step: StepId, path: &Path) -> std::io::Result<()> {
     let mut bytes = read_file(env.disk(), path)?;
     let at = random_below(step, 2, bytes.len());
     match corruption(step) {

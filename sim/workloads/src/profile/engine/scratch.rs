@@ -7,8 +7,7 @@
 use super::Shared;
 use super::client::Caller;
 use crate::check::value::StepId;
-use aidb::{Engine, Keyspace, KeyspaceOptions, Result};
-use aidb_sim::SimEnv;
+use aidb::{DB, Keyspace, KeyspaceOptions, Result};
 use aidb_sim::runtime::env::is_damaged;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +17,7 @@ const NAME_PREFIX: &str = "scratch";
 pub(super) type ScratchHistory = BTreeMap<String, BTreeSet<StepId>>;
 
 pub(super) struct Scratch {
-    pub(super) keyspace: Keyspace<SimEnv>,
+    pub(super) keyspace: Keyspace,
     pub(super) acknowledged: BTreeSet<StepId>,
 }
 
@@ -69,7 +68,7 @@ pub(super) fn is_scratch(name: &str) -> bool {
 }
 
 /// Checks the keyspaces that a recovery has found.
-pub(super) fn check_recovered(shared: &Shared, engine: &Engine<SimEnv>) -> Result<()> {
+pub(super) fn check_recovered(shared: &Shared, engine: &DB) -> Result<()> {
     let names = engine.keyspaces().into_iter().filter(|name| is_scratch(name));
     for keyspace in names.filter_map(|name| engine.find_keyspace(&name)) {
         read_steps(shared, &keyspace)?;
@@ -78,7 +77,7 @@ pub(super) fn check_recovered(shared: &Shared, engine: &Engine<SimEnv>) -> Resul
 }
 
 /// Returns the steps that wrote to `keyspace`, after checking that they did so since it was last dropped.
-fn read_steps(shared: &Shared, keyspace: &Keyspace<SimEnv>) -> Result<BTreeSet<StepId>> {
+fn read_steps(shared: &Shared, keyspace: &Keyspace) -> Result<BTreeSet<StepId>> {
     let step = |key: Vec<u8>| key.try_into().map_or(StepId::MAX, StepId::from_be_bytes);
     let found: BTreeSet<StepId> = keyspace.iter().keys().map(|key| key.map(step)).collect::<Result<_>>()?;
 

@@ -9,7 +9,6 @@ use crate::check::value::{KeyId, Stamp};
 use aidb::async_db::AsyncSnapshot;
 use aidb::lsm::CommitInfo;
 use aidb::{DbIterator, Keyspace, ReadOnly, Result, Snapshot, Transaction, WriteBatch};
-use aidb_sim::SimEnv;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -20,13 +19,13 @@ pub(super) type WriteFuture<'a> = Pin<Box<dyn Future<Output = Result<()>> + 'a>>
 
 pub(super) trait Space: Send + Sync {
     /// Returns the keyspace, or `None` for the default one.
-    fn keyspace(&self) -> Option<&Keyspace<SimEnv>>;
+    fn keyspace(&self) -> Option<&Keyspace>;
 
     fn apply(&self, edit: Edit) -> Result<()>;
     fn apply_async(&self, edit: Edit) -> WriteFuture<'_>;
-    fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()>;
+    fn apply_in(&self, txn: &mut Transaction, edit: Edit) -> Result<()>;
 
-    fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, lock: Lock) -> Result<Option<Bytes>>;
+    fn get_locked(&self, txn: &mut Transaction, key: KeyId, lock: Lock) -> Result<Option<Bytes>>;
     fn reader<'a>(&'a self, source: Source<'a>) -> Result<Box<dyn Reader + 'a>>;
 
     /// Like `reader`, but reads through the indexes if there are any.
@@ -35,7 +34,7 @@ pub(super) trait Space: Send + Sync {
     }
 
     /// Rewrites a row without changing its value or expiry, if the space has indexes.
-    fn touch(&self, _txn: &mut Transaction<SimEnv>, _key: KeyId) -> Result<()> {
+    fn touch(&self, _txn: &mut Transaction, _key: KeyId) -> Result<()> {
         Ok(())
     }
 
@@ -51,17 +50,17 @@ pub(super) trait Space: Send + Sync {
 pub(super) trait Unindexed {
     fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()>;
     fn ingest(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo>;
-    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot<SimEnv>, Box<dyn Events>)>;
-    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot<SimEnv>, Box<dyn Events>)>;
+    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot, Box<dyn Events>)>;
+    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot, Box<dyn Events>)>;
 }
 
 /// The handle that a read goes through.
 pub(super) enum Source<'a> {
     Latest,
-    Snapshot(&'a Snapshot<SimEnv>),
-    Transaction(&'a mut Transaction<SimEnv>),
-    ReadOnly(&'a ReadOnly<SimEnv>),
-    Async(&'a Poller, Option<&'a AsyncSnapshot<SimEnv>>),
+    Snapshot(&'a Snapshot),
+    Transaction(&'a mut Transaction),
+    ReadOnly(&'a ReadOnly),
+    Async(&'a Poller, Option<&'a AsyncSnapshot>),
 }
 
 /// The read calls of one handle.

@@ -3,11 +3,11 @@
 //! **Invariant:** every transaction commits, exactly once. **Tripped by** `txn_reservation_ignored`.
 
 use super::Shared;
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb::{DB, Durability, MapDef, Options, Result, Transaction, TransactionOptions};
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ const SCANNERS: u8 = 3;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const SCAN_TIME: Duration = Duration::from_millis(30);
 
-pub(super) fn check(env: &SimEnv, shared: &Shared) {
+pub(super) fn check(env: &Env, shared: &Shared) {
     let mut random = Salted::new(roll(world().seed(), "starvation", 0));
     if shared.plan().workload.has_accounts && random.one_in(TRIAL_ONE_IN) {
         note(shared, run(env, shared, &mut random));
     }
 }
 
-fn run(env: &SimEnv, shared: &Shared, random: &mut Salted) -> Result<()> {
+fn run(env: &Env, shared: &Shared, random: &mut Salted) -> Result<()> {
     let options = Options { memtable_bytes: 64 << 10, wal_segment_bytes: 64 << 10, ..Options::default() };
     let engine = DB::builder("/starvation").options(options).durability(Durability::Buffered).open_in(env.clone())?;
     let counts = engine.map(MapDef::<u8, u8>::new("counts"))?;
@@ -42,7 +42,7 @@ fn run(env: &SimEnv, shared: &Shared, random: &mut Salted) -> Result<()> {
         let shared = shared.clone();
         let (running, committed) = (Rc::clone(&running), Rc::clone(&committed));
         env.spawn_local("scanner", move || {
-            let result = engine.try_transact_with(options, |tx: &mut Transaction<SimEnv>| {
+            let result = engine.try_transact_with(options, |tx: &mut Transaction| {
                 let sum = tx.map(&counts).iter().map(|entry| Ok(entry?.1)).sum::<Result<u8>>()?;
                 engine.env().sleep(SCAN_TIME);
                 tx.map(&counts).put(&0, &(sum + 1))

@@ -12,7 +12,6 @@ use crate::check::value::{KeyId, Stamp, StepId};
 use aidb::Result;
 use aidb::env::Env;
 use aidb::lsm::Cursor;
-use aidb_sim::SimEnv;
 use std::time::Duration;
 
 /// The most moves that a cursor makes in one scan.
@@ -98,7 +97,7 @@ impl Walker<'_> {
     /// Sleeps after the first entry, if the scan has a pause.
     fn pause(&self, entries: u16) {
         if entries == 1 && self.scan.pause_us > 0 {
-            SimEnv::RUNNING.sleep(Duration::from_micros(self.scan.pause_us.into()));
+            Env::current().sleep(Duration::from_micros(self.scan.pause_us.into()));
         }
     }
 

@@ -13,10 +13,12 @@ use crate::check::value::{KeyId, StepId, operands};
 use crate::check::watches::{Delivery, Effect, Effects, Observed, WatchState};
 use aidb::env::Env;
 use aidb::{AsyncWatcher, ErrorKind, Result, WatchEvent, Watcher};
+use aidb_env::JoinHandle;
+use aidb_sim::Simulated;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::block_on;
 use aidb_sim::runtime::env::expiry_clock_bounds;
-use aidb_sim::{SimEnv, SimJoin};
+use aidb_sim::runtime::nodes::{crash_nodes, loss};
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -26,7 +28,7 @@ const SMALL_BUFFER_BYTES: usize = 300;
 const CATCH_UP_TIME: Duration = Duration::from_secs(600);
 
 pub(super) enum AnyWatcher<K, V> {
-    Blocking(Watcher<K, V, SimEnv>),
+    Blocking(Watcher<K, V>),
     Async(AsyncWatcher<K, V>),
 }
 
@@ -73,7 +75,7 @@ impl Caller<'_> {
         span: Span,
         has_small_buffer: bool,
         reaction: Reaction,
-    ) -> Result<(Option<Held>, SimJoin)> {
+    ) -> Result<(Option<Held>, JoinHandle)> {
         let span = span.resolve(self.keys());
         let part = self.part_of(span.start);
         let span = span.within(part.keys.clone());
@@ -118,7 +120,7 @@ impl Caller<'_> {
 }
 
 /// Waits until every running watcher has received all commits, and all expiries so far.
-pub(super) fn check_delivery(env: &SimEnv, shared: &Shared) {
+pub(super) fn check_delivery(env: &Env, shared: &Shared) {
     // An unacknowledged commit can hold up later ones until the disk recovers.
     if shared.with(|state| state.history.commits.iter().any(|commit| commit.ending == Ending::Unknown)) {
         return;
@@ -166,11 +168,11 @@ impl Observer {
             let (seq, true) = events.position() else { continue };
             self.received(seq, seq == last_seq, std::mem::take(&mut effects));
             last_seq = seq;
-            let env = SimEnv::RUNNING;
+            let env = Env::current();
             match self.reaction {
                 Reaction::Sleep if random.one_in(3) => env.sleep(Duration::from_millis(5)),
                 Reaction::Stop if random.one_in(4) => break WatchState::Stopped,
-                Reaction::CutPower if random.one_in(4) => env.crash_nodes(Some(0), Some(env.loss(random.bits()))),
+                Reaction::CutPower if random.one_in(4) => crash_nodes(Some(0), Some(loss(random.bits()))),
                 _ => {}
             }
         };

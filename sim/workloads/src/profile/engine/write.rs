@@ -19,13 +19,13 @@ use super::{ingest_order, typed};
 use crate::check::history::{Ending, Promise};
 use crate::check::value::{KeyId, Stamp, VALUE_BYTES_MIN, encode};
 use crate::check::watches::{Effect, Events};
-use aidb::env::Env;
 use aidb::lsm::CommitInfo;
 use aidb::{ErrorKind, Keyspace, Result, Transaction, TransactionOptions, Value, WriteBatch, WriteOptions};
+use aidb_env::hooks;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::{block_on, world};
 use aidb_sim::runtime::env::is_damaged;
-use aidb_sim::{Fault, FaultEvent, SimEnv};
+use aidb_sim::{Fault, FaultEvent, Simulated};
 
 /// Limit on commits with unknown outcomes, because the durability checker tries every ordering of them.
 const UNKNOWN_COMMITS_MAX: usize = 3;
@@ -51,13 +51,7 @@ enum Written {
 
 impl Caller<'_> {
     /// Commits `changes`. A batch also adds the step's ID to `scratch`. Returns whether that was acknowledged.
-    pub(super) fn write(
-        &self,
-        changes: &[Change],
-        level: Level,
-        way: WriteWay,
-        scratch: Option<&Keyspace<SimEnv>>,
-    ) -> bool {
+    pub(super) fn write(&self, changes: &[Change], level: Level, way: WriteWay, scratch: Option<&Keyspace>) -> bool {
         let edits = Edits::of(self.workload(), self.keys(), self.id, changes);
         if edits.0.is_empty() {
             return false;
@@ -164,13 +158,7 @@ impl Caller<'_> {
     }
 
     /// Makes the call. With the blocking API, the future completes when it is first polled.
-    async fn commit(
-        &self,
-        edits: &Edits,
-        level: Level,
-        way: WriteWay,
-        scratch: Option<&Keyspace<SimEnv>>,
-    ) -> Result<Written> {
+    async fn commit(&self, edits: &Edits, level: Level, way: WriteWay, scratch: Option<&Keyspace>) -> Result<Written> {
         let spaces = &self.opened.spaces;
         let mut batch = match way {
             WriteWay::Batch | WriteWay::SyncedLater => spaces.batch(&edits.0)?,
@@ -220,9 +208,9 @@ impl Caller<'_> {
         let read_space = self.part_of(key).space.clone();
         let (spaces, edits) = (self.opened.spaces.clone(), edits.clone());
         let mut is_retry = false;
-        let body = move |txn: &mut Transaction<SimEnv>| {
+        let body = move |txn: &mut Transaction| {
             if std::mem::replace(&mut is_retry, true) {
-                SimEnv::RUNNING.reached("async.transaction_retried");
+                hooks::reached("async.transaction_retried");
             }
 
             let value = read_space.reader(Source::Transaction(txn))?.get(key)?;
@@ -309,7 +297,7 @@ impl Caller<'_> {
         };
         if !is_damaged() && !self.env.fired().iter().any(fails_io) {
             // Cancelled writes are dropped beyond a limit, which only a lowered knob brings within reach.
-            let has_room = self.env.limit("async.cancelled_bytes", CANCELLED_BYTES_MAX) == CANCELLED_BYTES_MAX;
+            let has_room = hooks::limit("async.cancelled_bytes", CANCELLED_BYTES_MAX) == CANCELLED_BYTES_MAX;
             self.resolve(pending, seq_after, way != WriteWay::Transact && has_room);
         }
     }

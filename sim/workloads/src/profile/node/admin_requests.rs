@@ -12,7 +12,6 @@ use super::shared::{Shared, world};
 use super::supervisor::{PORT, setting};
 use crate::check::server::CheckResult;
 use crate::program::specs;
-use aidb::env::Env;
 use aidb_redis::command::registry::syntax::{Argument, Kind};
 use aidb_redis::command::registry::{ADMIN, Spec};
 use aidb_sim::base::chooser::Salted;

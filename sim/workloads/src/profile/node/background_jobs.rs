@@ -15,7 +15,6 @@ use super::healing::RECOVERY_TIMEOUT_MS;
 use super::operator::saved_file;
 use super::shared::{now_ns, ns_after, world};
 use super::supervisor::{PORT, engine_dir, setting};
-use aidb::env::Env;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::roll;
 use aidb_sim::runtime::disk::DATA_DIR;

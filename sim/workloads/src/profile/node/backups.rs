@@ -17,13 +17,13 @@ use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
 use crate::check::server::{CheckResult, read_content};
-use aidb::env::{Disk, Env, write_file_atomic};
+use aidb::env::{Env, write_file_atomic};
 use aidb_redis::command::refusals::UNREADY_BY_MAXMEMORY;
 use aidb_redis::command::{Context, Databases, MemoryStore, Plan, dump, find_command};
 use aidb_redis::repository::{ListedBackup, Repository};
 use aidb_redis::resp::{Encoder, Protocol};
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
-use aidb_sim::{Harness, SimEnv};
+use aidb_sim::{Harness, Simulated};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl TargetCopy {
     }
 
     /// Writes the files to `dir` and opens it as a repository.
-    fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
+    fn open(&self, env: &Env, dir: &str) -> aidb::Result<Repository> {
         for (name, bytes) in &self.files {
             let path = Path::new(dir).join(name);
             env.disk()
@@ -248,7 +248,7 @@ pub(super) fn check_all(harness: &mut Harness, shared: &Shared) {
 }
 
 /// Copies a target to `dir` and restores each backup. `last_acked` is the last acknowledged backup number.
-fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, last_acked: &mut u64) -> CheckResult {
+fn check_target(env: &Env, shared: &Shared, target: &TargetCopy, dir: &str, last_acked: &mut u64) -> CheckResult {
     let restore_error = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let gap_error = |reason: String| ("backup-gap", reason);
     let repository = target.open(env, dir).map_err(restore_error)?;
@@ -290,14 +290,13 @@ fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
     Ok(())
 }
 
-fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
-    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES)
-        .expect("in-memory storage cannot fail")
+fn empty_databases(env: &Env) -> Databases {
+    Databases::open(Arc::new(MemoryStore::in_env(env)), SERVER_DATABASES).expect("in-memory storage cannot fail")
 }
 
 /// Checks that a restored backup matches a point in the history and contains every write acknowledged before it
 /// `began`.
-fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Result<(), String> {
+fn check_cut(shared: &Shared, databases: &Databases, began: Time) -> Result<(), String> {
     let snapshot = databases.freeze(0).expect("in-memory storage cannot fail");
     let content = read_content(&snapshot).map_err(|failure| failure.text().into_owned())?;
     drop(snapshot);
@@ -311,7 +310,7 @@ fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Res
     shared.with(|state| cut::check(&Backup { began, counters }, &state.increments))
 }
 
-fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
+fn read_counter(databases: &Databases, counter: u8) -> u64 {
     let key = counter_key(counter);
     let words = [b"INCRBY", key.as_bytes(), b"0"];
     let (run, spec) = find_command(&words).expect("a command");
@@ -324,7 +323,7 @@ fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
 }
 
 /// Checks that a restored backup contains the function library and ACL user acknowledged before it `began`.
-fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], began: Time) -> Result<(), String> {
+fn check_metadata(shared: &Shared, databases: &Databases, users: &[u8], began: Time) -> Result<(), String> {
     let is_cluster = shared.topology().is_cluster();
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
 

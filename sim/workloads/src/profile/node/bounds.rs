@@ -19,7 +19,7 @@ use super::shared::world;
 use super::supervisor::setting;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
-use aidb::env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::runtime::disk::DATA_DIR;
 use aidb_sim::runtime::exemptions::{DISK, Nodes, applies, count, since};
 use std::time::Duration;

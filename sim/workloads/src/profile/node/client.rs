@@ -10,12 +10,13 @@ use super::supervisor::PORT;
 use crate::check::redis::reply::Reply;
 use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
 use aidb_engine::base::template::Template;
+use aidb_env::Env;
 use aidb_redis::command::{Failure, refusals};
 use aidb_redis::persistence::append_only::LACKS_LOADED_DATA;
 use aidb_sim::host::{self, Listener, OUTSIDE, Stream, name_of};
 use aidb_sim::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, applies, count, is_exempt, lately, since};
 use aidb_sim::runtime::scheduler::NODES_MAX;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
@@ -292,7 +293,7 @@ impl Connection {
 
 /// A simulated application or operator.
 pub(super) struct Client {
-    pub(super) env: SimEnv,
+    pub(super) env: Env,
     pub(super) shared: Shared,
     /// The client's number in the test case.
     pub(super) number: u8,
@@ -310,7 +311,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(env: &SimEnv, shared: &Shared, number: u8) -> Client {
+    pub(super) fn new(env: &Env, shared: &Shared, number: u8) -> Client {
         Client {
             env: env.clone(),
             shared: shared.clone(),

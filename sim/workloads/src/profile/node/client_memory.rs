@@ -12,10 +12,9 @@ use super::client::{Client, Connection, command, count_field, deadline};
 use super::disks::SECOND;
 use super::shared::world;
 use super::supervisor::setting;
-use aidb::env::Env;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;
 use aidb_sim::runtime::host::heap_balance;
+use aidb_sim::{Simulated, roll};
 use std::io;
 
 /// The ways to hold memory: an opening request, and one to repeat in which `#` stands for a new name.

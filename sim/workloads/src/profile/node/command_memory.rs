@@ -12,7 +12,6 @@ use super::client_memory::{NODE, charged_bytes};
 use super::disks::SECOND;
 use super::shared::world;
 use crate::check::redis::reply::Reply;
-use aidb::env::Env;
 use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;
 use aidb_sim::runtime::host::heap_balance;

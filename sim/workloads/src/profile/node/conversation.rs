@@ -11,7 +11,6 @@ use super::settings;
 use super::standby::KILL_REPLICAS;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
-use aidb::env::Env;
 use aidb_redis::command::registry::{BLOCKING, READONLY, WRITE};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -129,7 +129,7 @@ impl Client {
         let Some(files) = files_by_type.values().nth(number % files_by_type.len().max(1)) else { return };
         let (file, (harm, thousandths)) = &files[number / files_by_type.len() % files.len()];
 
-        self.env.harm(node, &file.path, *harm, *thousandths);
+        aidb_sim::runtime::disk::harm(node, &file.path, *harm, *thousandths);
         if source != RepairSource::Peers {
             let corrupted = world().disks[usize::from(node)].borrow().content(file.path.as_ref()).unwrap_or_default();
             let damaged_file = DamagedFile { path: file.path.clone(), intact: file.bytes.clone(), corrupted };

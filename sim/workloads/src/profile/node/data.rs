@@ -9,7 +9,7 @@ use crate::check::linear::Call;
 use crate::check::redis::reply::Reply;
 use crate::check::server::SCRIPT;
 use crate::profile::steps::StepId;
-use aidb::env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::runtime::exemptions::count;
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -12,9 +12,9 @@ use super::operator::POLL_INTERVAL;
 use super::production;
 use super::shared::{now_ns, ns_after};
 use crate::profile::steps::StepId;
-use aidb::env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::base::chooser::Salted;
-use aidb_sim::runtime::disk::Harm;
+use aidb_sim::runtime::disk::{Harm, delay_syncs, delayed_syncs, harmed_files};
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ impl Client {
                 }
             }
             DiskFault::File(name, harm) => {
-                self.env.harm(node, &format!("/data/cluster/{name}"), *harm, 0);
+                aidb_sim::runtime::disk::harm(node, &format!("/data/cluster/{name}"), *harm, 0);
                 self.kill(Some(node), false);
             }
             DiskFault::Slow => self.slow_syncs(node),
@@ -139,17 +139,17 @@ impl Client {
     /// Corrupts a table on a cluster node or replica.
     fn corrupt_table(&self, node: u8, harm: Harm, thousandths: u16) {
         if self.shared.topology().is_cluster() {
-            self.env.harm(node, TABLE_GLOB, harm, thousandths);
+            aidb_sim::runtime::disk::harm(node, TABLE_GLOB, harm, thousandths);
         } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
             // The model allows only cluster nodes to start without their tables, so corrupt only the middle of a
             // replica's table.
-            self.env.harm(node, TABLE_GLOB, Harm::Flip, 200 + thousandths / 2);
+            aidb_sim::runtime::disk::harm(node, TABLE_GLOB, Harm::Flip, 200 + thousandths / 2);
         }
     }
 
     /// Fails if the node still has a corrupted table.
     pub(super) fn check_tables(&self, node: u8) -> Result<(), String> {
-        match self.env.harmed_files(node).into_iter().find(|path| path.ends_with(".sst")) {
+        match harmed_files(node).into_iter().find(|path| path.ends_with(".sst")) {
             Some(path) => Err(format!("a corrupted table was not replaced; {path} on node {node}")),
             None => Ok(()),
         }
@@ -177,7 +177,7 @@ impl Client {
 
     /// Checks that a node with slow syncs transfers leadership of its groups.
     fn slow_syncs(&mut self, node: u8) {
-        self.env.delay_syncs(node, SECOND / 4, 12 * SECOND);
+        delay_syncs(node, SECOND / 4, 12 * SECOND);
         self.write_for(node, 12_000);
 
         let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
@@ -191,11 +191,11 @@ impl Client {
     /// becomes unready.
     fn check_hung_disk(&mut self, node: u8) {
         let topology = self.shared.topology();
-        let delayed_before = self.env.delayed_syncs(node);
-        self.env.delay_syncs(node, 9 * SECOND, 9 * SECOND);
+        let delayed_before = delayed_syncs(node);
+        delay_syncs(node, 9 * SECOND, 9 * SECOND);
 
         let first_ns = self.write_for(node, 1500);
-        let is_hanging = self.env.delayed_syncs(node) > delayed_before;
+        let is_hanging = delayed_syncs(node) > delayed_before;
         let last_ns = self.write_for(node, 4500);
 
         let must_sync = topology == Topology::Single && self.shared.with(|state| state.model.syncs_in_time(node));
@@ -226,7 +226,7 @@ impl Client {
             if now_ns() > deadline_ns {
                 return;
             }
-            self.env.delay_syncs(node, SECOND / 50, SECOND);
+            delay_syncs(node, SECOND / 50, SECOND);
             self.env.sleep(POLL_INTERVAL / 5);
         }
 

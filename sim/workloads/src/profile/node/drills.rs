@@ -9,10 +9,9 @@ use super::settings;
 use super::shared::world;
 use super::supervisor::setting;
 use crate::check::redis::reply::Reply;
-use aidb::env::Env;
 use aidb_sim::base::chooser::Salted;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;
+use aidb_sim::{Simulated, roll};
 
 /// An operation that must succeed once faults have stopped.
 #[derive(Clone, Copy)]

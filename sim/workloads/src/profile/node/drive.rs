@@ -9,10 +9,11 @@ use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
 use crate::profile::Run;
 use crate::profile::steps::{StepId, split};
-use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
+use aidb::env::{Condvar, Env, Mutex};
 use aidb_sim::host::OUTSIDE;
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, RuleCounts, add_exemption};
-use aidb_sim::{SimEnv, WorldConfig, roll};
+use aidb_sim::runtime::nodes::crash_nodes;
+use aidb_sim::{Simulated, WorldConfig, roll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,8 +30,8 @@ const SKIP_WAIT_ONE_IN: u32 = 4;
 #[derive(Default)]
 struct Pacer {
     /// The operator steps that have started.
-    started: Mutex<SimEnv, BTreeSet<StepId>>,
-    changed: Condvar<SimEnv>,
+    started: Mutex<BTreeSet<StepId>>,
+    changed: Condvar,
     /// Maps each client step to the closest preceding operator step.
     gates: BTreeMap<StepId, StepId>,
 }
@@ -55,7 +56,7 @@ impl Pacer {
     }
 
     /// Waits until an operator step is due, and wakes the clients.
-    fn await_operation(&self, env: &SimEnv, id: StepId, pause: Duration) {
+    fn await_operation(&self, env: &Env, id: StepId, pause: Duration) {
         env.sleep(pause);
         self.started.lock().insert(id);
         self.changed.notify_all();
@@ -97,7 +98,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
 }
 
 /// The driver process, which runs outside the nodes for the whole run.
-fn run_driver(env: &SimEnv, shared: &Shared) {
+fn run_driver(env: &Env, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
     world().machines.borrow_mut().checks_logged_errors = true;
@@ -153,11 +154,11 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
         operator.audit_password_change();
     }
     shared.with(|state| state.is_over = true);
-    env.crash_nodes(None, None);
+    crash_nodes(None, None);
 }
 
 /// Runs each client's steps on a dedicated thread and waits for all of them to finish.
-fn run_clients(env: &SimEnv, shared: &Shared, pacer: &Rc<Pacer>, clients: &[Vec<(StepId, Op)>]) {
+fn run_clients(env: &Env, shared: &Shared, pacer: &Rc<Pacer>, clients: &[Vec<(StepId, Op)>]) {
     let mut threads = Vec::new();
     for (number, steps) in (0..).zip(clients) {
         let mut client = Client::new(env, shared, number);

@@ -16,8 +16,8 @@ use crate::check::server::is_permanent_rejection;
 use crate::program::specs;
 use aidb_redis::command::registry::{Spec, WHOLE, WRITE};
 use aidb_sim::base::chooser::Salted;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;
+use aidb_sim::{Simulated, roll};
 
 /// The commands are divided into this many shares, and each run checks one.
 const SHARES: u64 = 16;

@@ -21,11 +21,10 @@ use super::supervisor::{PORT, setting};
 use crate::check::redis::reply::Reply;
 use crate::profile::Profile;
 use crate::profile::steps::StepId;
-use aidb::env::Env;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::SocketFilter;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
+use aidb_sim::{Simulated, roll};
 use std::time::Duration;
 
 /// The modulus and remainder that select this scenario's seeds.

@@ -13,12 +13,12 @@ use super::shared::{Shared, now_ns, ns_after, world};
 use super::supervisor::setting;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
-use aidb::env::Env;
 use aidb_engine::log::format::SegmentHeader;
-use aidb_sim::roll;
-use aidb_sim::runtime::disk::DATA_DIR;
+use aidb_sim::runtime::disk::{DATA_DIR, cast, delay_syncs, delayed_syncs, harm_text};
 use aidb_sim::runtime::disk::{Harm, Spell};
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
+use aidb_sim::runtime::nodes::durable_log_of;
+use aidb_sim::{Simulated, roll};
 use std::ops::Range;
 
 /// Minimum interval between the two reads that confirm corruption.
@@ -131,7 +131,7 @@ impl Client {
 
     fn inject_on_all(&mut self, spell: Spell, restarts: bool) {
         for node in self.shared.members() {
-            self.env.cast(node, spell, 5 * SECOND);
+            cast(node, spell, 5 * SECOND);
         }
         if restarts {
             self.kill(None, false);
@@ -183,17 +183,17 @@ impl Client {
 
     fn hang_syncs(&mut self) {
         for node in self.shared.members() {
-            self.env.delay_syncs(node, 6 * SECOND, 6 * SECOND);
+            delay_syncs(node, 6 * SECOND, 6 * SECOND);
         }
         self.write_for(self.shared.pick(MASTER), 6000);
     }
 
     /// Checks that a node becomes unready while its reads hang, and that its peers take over.
     fn hang_reads(&mut self, node: u8) {
-        let before = self.env.delayed_syncs(node);
-        self.env.cast(node, Spell::ReadsHang, 10 * SECOND);
+        let before = delayed_syncs(node);
+        cast(node, Spell::ReadsHang, 10 * SECOND);
         self.env.sleep(3 * SECOND);
-        let is_hanging = self.env.delayed_syncs(node) > before;
+        let is_hanging = delayed_syncs(node) > before;
 
         self.env.sleep(5 * SECOND);
         let is_ready = is_hanging && self.ask_readiness(node).is_ok();
@@ -233,10 +233,10 @@ impl Client {
 
         for (node, _) in victims {
             if loses_manifests {
-                self.env.harm(node, "/data/cluster/MANIFEST", Harm::Flip, 0);
+                aidb_sim::runtime::disk::harm(node, "/data/cluster/MANIFEST", Harm::Flip, 0);
                 self.kill(Some(node), false);
             } else {
-                self.env.harm_text(node, VALUE_PREFIX.as_bytes(), 500);
+                harm_text(node, VALUE_PREFIX.as_bytes(), 500);
             }
         }
         self.env.sleep(4 * SECOND);
@@ -245,7 +245,7 @@ impl Client {
 
     /// Returns the positions that the segments of a node's Raft log have room for.
     fn raft_log_positions(&self, node: u8) -> Range<u64> {
-        self.env.durable_log_of(node, "/data/cluster/raft".as_ref(), |files| {
+        durable_log_of(node, "/data/cluster/raft".as_ref(), |files| {
             let start = |file: &&[u8]| SegmentHeader::decode(file).ok().map(|header| header.base_lsn);
             let end = |file: &&[u8]| Some(start(file)? + file.len() as u64);
             files.iter().filter_map(start).min().unwrap_or(0)..files.iter().filter_map(end).max().unwrap_or(0)
@@ -264,7 +264,7 @@ impl Client {
         for node in self.shared.members().into_iter().filter(|node| Some(*node) != empty) {
             // Corrupt different keys on each node.
             let thousandths = 250 * u16::from(node);
-            self.env.harm_text(node, VALUE_PREFIX.as_bytes(), thousandths);
+            harm_text(node, VALUE_PREFIX.as_bytes(), thousandths);
         }
         self.env.sleep(4 * SECOND);
     }
@@ -281,7 +281,7 @@ impl Client {
     fn import(&mut self, step: StepId) {
         self.await_preferred_leaders();
         for node in self.shared.members() {
-            self.env.cast(node, Spell::WritesCrawl, 12 * SECOND);
+            cast(node, Spell::WritesCrawl, 12 * SECOND);
         }
         let leader = self.shared.pick(MASTER);
         let until_ns = ns_after(12_000);

@@ -10,7 +10,6 @@ use super::supervisor::PORT;
 use crate::check::redis::reply::Reply;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
-use aidb::env::Env;
 use aidb_redis::command::db::{Class, ObservedCommit};
 use aidb_sim::base::chooser::Salted;
 use std::time::Duration;

@@ -9,9 +9,8 @@ use super::shared::{NodeState, State, now_ns, ns_after, world};
 use super::supervisor::{PORT, setting};
 use crate::check::server::errors::code;
 use crate::check::server::{SCRIPT, SYNCED_NS};
-use aidb::env::Env;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::{ABRUPT, Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_exempt, since};
+use aidb_sim::{Simulated, roll};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -242,7 +241,7 @@ impl Client {
     /// Stops injected faults and operator-made partitions, and lets all nodes start.
     fn end_faults(&mut self) {
         self.env.tell(|| "the faults end".to_owned());
-        self.env.end_faults(1);
+        aidb_sim::runtime::nodes::end_faults(1);
         self.shared.with(|state| state.is_healing = true);
         while self.shared.with(|state| state.has_burst) {
             self.env.sleep(POLL_INTERVAL);

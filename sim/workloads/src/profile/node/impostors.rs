@@ -6,6 +6,7 @@ use aidb::env::NodeId;
 use aidb_consensus::cluster::frames::format::{
     FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head,
 };
+use aidb_sim::Simulated;
 
 const LINK_PORT: u16 = PORT + 10_000;
 /// How long an impostor waits for data.

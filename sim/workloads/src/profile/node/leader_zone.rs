@@ -8,7 +8,7 @@
 use super::case::{ALL_NODES, FOLLOWER};
 use super::client::{Client, Outcome};
 use super::disks::SECOND;
-use aidb::env::Env;
+use aidb_sim::Simulated;
 
 const ZONE: &str = "east";
 /// Long enough for the other nodes to elect a leader.

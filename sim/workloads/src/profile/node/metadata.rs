@@ -12,6 +12,7 @@ use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
 use crate::check::server::errors::code;
 use crate::profile::steps::StepId;
+use aidb_sim::Simulated;
 use aidb_sim::runtime::exemptions::count;
 
 /// A cluster-wide setting, and an offset that keeps its values too high to trigger replica replacement during a run.

@@ -5,8 +5,6 @@
 //! faults. The model in `check/server` checks each reply and each copy of the data immediately. Once faults stop, the
 //! nodes must serve requests within 30 simulated seconds, be fully replicated, and agree.
 //!
-//! The server is compiled into the crate `aidb-sim-node`, which installs it here.
-//!
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
@@ -101,8 +99,6 @@ mod staging;
 mod standby;
 mod supervisor;
 
-pub use crate::program::Program;
-
 pub(super) use drive::run;
 pub(crate) use generate::TABLE;
 
@@ -125,13 +121,13 @@ pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
     use aidb_redis::{command, persistence, psync, repository};
 
     let mut single = [command::PLANTED_BUGS, persistence::PLANTED_BUGS].concat();
-    if command::HAS_HANDLER_BUGS {
-        single.extend(command::HANDLER_PLANTED_BUGS);
-        // The other step bugs need a crash within one command, which `step_scenarios.rs` injects at every operation.
-        single.extend(command::STEP_PLANTED_BUGS.iter().filter(|(bug, _)| *bug == "cmd_step_marker_kept"));
-    }
+    // A server syncs the directory again for its dataset record, so only `a_saved_snapshot_survives_a_power_loss` sees this.
+    single.retain(|(bug, _)| *bug != "rdb_dir_not_synced");
+    single.extend(command::HANDLER_PLANTED_BUGS);
+    // The other step bugs need a crash within one command, which `step_scenarios.rs` injects at every operation.
+    single.extend(command::STEP_PLANTED_BUGS.iter().filter(|(bug, _)| *bug == "cmd_step_marker_kept"));
     let mut replicas = [psync::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
-    let server = Program::installed().map_or(&[][..], |program| program.planted_bugs);
+    let server = aikv::PLANTED_BUGS;
 
     match profile {
         Profile::Redis => single,
@@ -149,5 +145,5 @@ pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
 
 /// Returns the declared coverage points.
 pub(crate) fn coverage_points() -> Vec<&'static str> {
-    Program::installed().map_or(Vec::new(), |program| [program.marks, &[cluster::RENEWED]].concat())
+    [aikv::MARKS, &[cluster::RENEWED]].concat()
 }

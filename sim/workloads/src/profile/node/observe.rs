@@ -10,15 +10,17 @@ use super::shared::{Shared, now_ns, world};
 use super::{admin_requests, bounds, fencing, releases, restores};
 use crate::check::server::{CheckResult, Content, Place, read_content};
 use aidb::ErrorKind;
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb_engine::lsm::GateEvent;
+use aidb_env::hooks;
 use aidb_redis::command::db::{AttachmentEvent, DatabaseSnapshot, Observed, Occasion};
 use aidb_redis::command::slot::part_of;
 use aidb_redis::command::{Databases, Failure};
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
+use aidb_sim::runtime::nodes::crash_nodes;
 use aidb_sim::runtime::scheduler::Process;
 use aidb_sim::runtime::world::{Caller, caller};
-use aidb_sim::{Loss, SimEnv, host, roll};
+use aidb_sim::{Loss, Simulated, host, roll};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -51,7 +53,7 @@ struct Lookup(Cell<Option<Shared>>);
 /// Returns the current run's shared state, or `None` if the calling fiber is being killed.
 pub(super) fn current() -> Option<Shared> {
     let lookup = Lookup(Cell::new(None));
-    SimEnv::RUNNING.observe(&lookup);
+    hooks::observe(&lookup);
     lookup.0.take()
 }
 
@@ -63,7 +65,7 @@ pub(super) fn report(verdict: CheckResult) {
 }
 
 /// Installs this run as the world's observer. Clients started by a coverage point run in the `driver` process.
-pub(super) fn install(shared: Shared, driver: SimEnv) {
+pub(super) fn install(shared: Shared, driver: Env) {
     let observer = move |event: &dyn Any| {
         let node = host::process(&world()).node;
         if let Some(Lookup(found)) = event.downcast_ref() {
@@ -81,7 +83,7 @@ pub(super) fn install(shared: Shared, driver: SimEnv) {
             }
         } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
             report(admin_requests::check_successor(&shared, node, host));
-        } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
+        } else if let Some(databases) = event.downcast_ref::<Arc<Databases>>() {
             databases.set_observer(on_event);
             shared.node(node, |node_state| node_state.databases.push(Arc::downgrade(databases)));
         }
@@ -106,7 +108,7 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
         shared.with(|state| state.model.note_answer(node, *group as usize - 1));
     } else if let Some(entry_data) = event.downcast_ref::<bytes::Bytes>() {
         shared.with(|state| state.standby.note_committed(entry_data));
-    } else if let Some(stores) = event.downcast_ref::<Vec<Arc<ReplicaStore<SimEnv>>>>() {
+    } else if let Some(stores) = event.downcast_ref::<Vec<Arc<ReplicaStore>>>() {
         let groups = shared.with(|state| state.model.groups);
         for store in stores.iter().take(groups).map(Arc::downgrade) {
             shared.node(node, |node_state| {
@@ -151,7 +153,7 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
 }
 
 /// Forwards a database event to the model.
-fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
+fn on_event(databases: &Databases, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
     if shared.with(|state| state.has_foreign_data) {
         return;
@@ -171,7 +173,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         Observed::Reached("cmd.master_transaction_continues") => {
             shared.with(|state| state.model.continue_transaction(place))
         }
-        Observed::Reached(point) => SimEnv::RUNNING.reached(point),
+        Observed::Reached(point) => hooks::reached(point),
         Observed::Shown(occasion, snapshot) => {
             report(releases::check_formats(&shared, place.node, snapshot));
             let content = read(snapshot);
@@ -199,9 +201,9 @@ fn probe_suspect(shared: &Shared) {
     add_exemption(Cause::Crash, Nodes::One(suspect), Lasts::UntilRestart);
     add_exemption(Cause::Unplanned, Nodes::One(suspect), Lasts::UntilRestart);
     shared.with(|state| state.probes += 1);
-    let env = SimEnv::RUNNING;
+    let env = Env::current();
     env.tell(|| "acknowledged data that may not be on disk".to_owned());
-    env.crash_nodes(Some(suspect), Some(Loss::ALL));
+    crash_nodes(Some(suspect), Some(Loss::ALL));
 }
 
 /// Returns random bits in a third of the seeds, until faults stop.
@@ -228,12 +230,12 @@ fn maybe_delay(shared: &Shared) {
 /// Sleeps for up to `trips` round trips.
 fn sleep_trips(trips: u64, bits: u64) {
     let trip_ns = 2 * world().core.borrow().faults.config.frame_latency_ns_max + 200_000;
-    SimEnv::RUNNING.sleep(Duration::from_nanos(bits % (trips * trip_ns)));
+    Env::current().sleep(Duration::from_nanos(bits % (trips * trip_ns)));
 }
 
 /// In half of the seeds, starts a writer in the `driver` process when an operator acts or a thread reaches a coverage
 /// point. Ordinary steps rarely overlap a full sync or rewrite.
-pub(super) fn write_concurrently(shared: &Shared, driver: &SimEnv) {
+pub(super) fn write_concurrently(shared: &Shared, driver: &Env) {
     let bits = roll(world().seed(), "burst", 0);
     if bits.is_multiple_of(2) || shared.with(|state| state.has_burst) {
         return;
@@ -255,7 +257,7 @@ pub(super) fn write_concurrently(shared: &Shared, driver: &SimEnv) {
 /// Takes and checks a snapshot on another thread, as a save or backup would.
 fn snapshot_concurrently(shared: &Shared, node: u8) {
     let shared = shared.clone();
-    SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
+    host::env().spawn_local("inspector", move || {
         let Some(databases) = shared.node(node, |node_state| node_state.databases.first()?.upgrade()) else { return };
         let is_serving = || shared.with(|state| state.model.serves(node, 0));
         let loads = || shared.with(|state| state.model.loads);
@@ -292,7 +294,7 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 }
 
 /// Counts a hit of a coverage point and injects any faults scheduled for it.
-fn on_coverage_point(shared: &Shared, driver: &SimEnv, node: u8, point: &'static str) {
+fn on_coverage_point(shared: &Shared, driver: &Env, node: u8, point: &'static str) {
     report(check_discard(shared, node, point));
     report(check_coverage_point(shared, node, point));
     if point == "cmd.log_switched" {
@@ -337,7 +339,7 @@ fn check_coverage_point(shared: &Shared, node: u8, point: &str) -> CheckResult {
 
 /// Injects the fault for a coverage point that `node` has reached.
 fn inject_fault(shared: &Shared, node: u8, Strike { mark: point, blow, node: target, .. }: &Strike) {
-    let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
+    let operator = Client::new(&Env::current(), shared, u8::MAX);
     let target = target.map_or(node, |target| shared.pick(target));
     operator.env.tell(|| format!("reaches {point}, which injects a fault on node {target}: {blow:?}"));
 
@@ -371,7 +373,7 @@ impl Client {
         let findings = Rc::new(RefCell::new(Vec::new()));
         let found = findings.clone();
         let shared = self.shared.clone();
-        let inspector = SimEnv::new(process).spawn_local("inspector", move || inspect_on_node(&shared, node, &found));
+        let inspector = process.env().spawn_local("inspector", move || inspect_on_node(&shared, node, &found));
         inspector.join();
 
         match findings.take().first() {

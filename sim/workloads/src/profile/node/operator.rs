@@ -9,14 +9,14 @@ use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field}
 use super::shared::{Origin, now_ns, ns_after, world};
 use super::supervisor::{DUMPS, PORT, RENEWAL_MS, add_node, host_of};
 use crate::profile::steps::StepId;
-use aidb::env::Env;
 use aidb_redis::command::refusals::UNKNOWN_OUTCOME;
-use aidb_sim::runtime::disk::DiskState;
+use aidb_sim::runtime::disk::{DiskState, harmed_files};
 use aidb_sim::runtime::exemptions::{
     ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, add_exemption, applies, count, is_exempt, since,
 };
+use aidb_sim::runtime::nodes::crash_nodes;
 use aidb_sim::runtime::scheduler::NODES_MAX;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -55,8 +55,12 @@ impl Client {
         {
             add_exemption(Cause::Crash, Nodes::One(killed), Lasts::UntilRestart);
         }
-        let loss = if power_loss { Some(self.env.loss(roll(world().seed(), "loss", now_ns()))) } else { None };
-        self.env.crash_nodes(node, loss);
+        let loss = if power_loss {
+            Some(aidb_sim::runtime::nodes::loss(roll(world().seed(), "loss", now_ns())))
+        } else {
+            None
+        };
+        crash_nodes(node, loss);
     }
 
     /// Stops a node and keeps it down until `until_ns`.
@@ -511,7 +515,7 @@ impl Client {
 
 /// Returns the contents of a node's `SAVE` file, unless it is corrupted.
 pub(super) fn saved_file(node: u8) -> Option<Vec<u8>> {
-    let corrupted = SimEnv::RUNNING.harmed_files(node);
+    let corrupted = harmed_files(node);
     let world = world();
     let disk = world.disks[usize::from(node)].borrow();
     DUMPS

@@ -16,11 +16,10 @@ use super::production;
 use super::shared::{now_ns, ns_after, world};
 use super::supervisor::{PORT, host_of};
 use crate::profile::steps::StepId;
-use aidb::env::Env;
 use aidb_sim::base::chooser::Salted;
-use aidb_sim::roll;
-use aidb_sim::runtime::disk::{DATA_DIR, DiskState};
+use aidb_sim::runtime::disk::{DATA_DIR, DiskState, intercept_disk_write};
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
+use aidb_sim::{Simulated, roll};
 use std::time::Duration;
 
 /// Settings that allow a server to lose data without a fault, or that start backups and restores of their own.
@@ -238,7 +237,7 @@ impl Client {
     fn await_disk_writes(&self, node: u8, writes: u32) {
         let until_ns = ns_after(1000);
         for _ in 0..=writes {
-            self.env.intercept_disk_write(
+            intercept_disk_write(
                 node,
                 Duration::from_nanos(until_ns.saturating_sub(now_ns())),
                 Duration::from_micros(10),

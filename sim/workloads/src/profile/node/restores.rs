@@ -14,7 +14,7 @@ use super::shared::{Shared, State, ns_after, world};
 use crate::check::redis::reply::Reply;
 use crate::check::server::{CheckResult, Content};
 use crate::profile::steps::StepId;
-use aidb::env::Env;
+use aidb_sim::Simulated;
 
 /// Checks a node's initial `content` if it was expected to restore a backup.
 pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> CheckResult {

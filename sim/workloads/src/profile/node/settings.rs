@@ -4,9 +4,9 @@
 //! Each exclusion needs the setting's full name and a reason. A free-text setting needs either an entry in [`VALUES`]
 //! or an exclusion.
 
-use super::Program;
 use super::metadata::TUNED;
 use crate::profile::table::{Combination, Row, rows::one_in};
+use crate::program;
 use aidb_sim::base::chooser::Salted;
 use std::sync::OnceLock;
 
@@ -204,11 +204,9 @@ fn lookup<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 /// A table in this file lists an unknown setting, or a setting has no candidate values.
 fn candidates() -> &'static [Setting] {
     static CANDIDATES: OnceLock<Vec<Setting>> = OnceLock::new();
-    let Some(program) = Program::installed() else { return &[] };
-
     CANDIDATES.get_or_init(|| {
-        let all = (program.settings)(false);
-        let live = (program.settings)(true);
+        let all = program::settings(false);
+        let live = program::settings(true);
 
         let mut listed: Vec<&str> = EXCLUDED.iter().chain(ONLY_AT_START).map(|(name, _)| *name).collect();
         listed.extend(NEEDS.iter().map(|(name, _)| *name));

@@ -12,7 +12,6 @@ use crate::check::register::Register;
 use crate::check::server::ServerModel;
 use crate::profile::steps::StepId;
 use aidb_redis::command::{Databases, Store};
-use aidb_sim::SimEnv;
 pub(super) use aidb_sim::host::world;
 use aidb_sim::runtime::disk::DiskState;
 use aidb_sim::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
@@ -96,7 +95,7 @@ pub(super) struct NodeState {
     /// Whether the next start gets `--confirm storage`.
     pub(super) confirms_storage: bool,
     /// The process's databases and, in a cluster, each group's applied data.
-    pub(super) databases: Vec<Weak<Databases<SimEnv>>>,
+    pub(super) databases: Vec<Weak<Databases>>,
     pub(super) applied: Vec<Rc<AppliedData>>,
 }
 

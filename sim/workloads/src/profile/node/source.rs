@@ -13,11 +13,10 @@ use super::supervisor::PORT;
 use crate::check::redis::reply::Reply;
 use crate::check::server::errors::code;
 use aidb::env::Env;
-use aidb_sim::SimEnv;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::{Listener, OUTSIDE};
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::{DISK, Nodes, count, is_exempt, since};
+use aidb_sim::{Simulated, roll};
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -83,7 +82,7 @@ struct Source {
 }
 
 impl Source {
-    fn listen(self: &Rc<Self>, env: &SimEnv, address: SocketAddr) {
+    fn listen(self: &Rc<Self>, env: &Env, address: SocketAddr) {
         let listener = Listener::bind(address).expect("nothing else listens on the clients' machine");
         let source = self.clone();
         let own_env = env.clone();

@@ -15,10 +15,9 @@ use super::client::{Client, Connection, command, deadline, encode};
 use super::disks::SECOND;
 use super::shared::{Shared, now_ns, ns_after, world};
 use super::supervisor::{PORT, setting};
-use aidb::env::{Env, EnvJoin};
 use aidb_sim::base::chooser::Salted;
-use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;
+use aidb_sim::{Simulated, roll};
 use std::io;
 use std::time::Duration;
 

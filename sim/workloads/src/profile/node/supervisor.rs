@@ -1,18 +1,19 @@
 //! A systemd-like supervisor that starts a node, checks each exit and restarts it.
 
-use super::Program;
 use super::case::{Action, Step, Topology};
 use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
 use super::{corruption, releases};
 use crate::check::format_markers;
 use crate::check::server::errors::cause_in;
-use aidb::env::{Disk, Env, write_file_atomic};
+use crate::program::main;
+use aidb::env::{Env, write_file_atomic};
 use aidb_consensus::membership::exits;
 use aidb_sim::host::name_of;
 use aidb_sim::runtime::disk::DATA_DIR;
 use aidb_sim::runtime::exemptions::{Cause, DISK, Nodes, is_exempt, since};
+use aidb_sim::runtime::nodes::run_node;
 use aidb_sim::runtime::scheduler::Process;
-use aidb_sim::{Exit, SimEnv, roll};
+use aidb_sim::{Exit, Simulated, roll};
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
@@ -57,7 +58,7 @@ const SMALL_CHUNKS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.p
 
 /// Prepares the disk image for new nodes. Call this outside any simulated process, where no disk faults are injected.
 pub(super) fn prepare_disk(shared: &Shared) {
-    let env = SimEnv::new(Process { node: 1, incarnation: 0 });
+    let env = Process { node: 1, incarnation: 0 }.env();
     env.disk().create_dir_all(Path::new("/etc")).expect("no faults are injected outside a process");
     for (path, text) in [(SECRET_FILE, "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n"), (ACL_FILE, "")] {
         write_file_atomic(env.disk(), Path::new(path), text.as_bytes())
@@ -72,7 +73,7 @@ pub(super) fn host_of(shared: &Shared, node: u8) -> String {
 }
 
 /// Adds a node to the run, and starts it.
-pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
+pub(super) fn add_node(env: &Env, shared: &Shared, origin: Origin) {
     let node = shared.with(|state| state.nodes.len() as u8 + 1);
     let master = initial_master(shared, node);
     let is_old = shared.workload().old_nodes.contains(&node);
@@ -186,7 +187,7 @@ fn has_action(shared: &Shared, wanted: &Action) -> bool {
 }
 
 /// Keeps restarting a node until it leaves the cluster or the run ends.
-fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
+fn supervise(env: &Env, shared: &Shared, node: u8) {
     let keeps_copies = has_action(shared, &Action::Restore);
     if has_action(shared, &Action::RollBack) {
         world().machines.borrow_mut().get(node).limits.insert("cluster_renewal_ms", RENEWAL_MS);
@@ -237,8 +238,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
 }
 
 /// Runs one node process and checks its exit. Returns the restart delay in milliseconds.
-fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
-    let main = Program::installed().expect("this profile requires the sim-node binary").main;
+fn run_process(env: &Env, shared: &Shared, node: u8) -> u32 {
     let mut settings = settings(shared, node);
     if shared.node(node, |node_state| std::mem::take(&mut node_state.confirms_storage)) {
         settings.push(("confirm".to_owned(), "storage".to_owned()));
@@ -253,10 +253,10 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     // The status stays `None` if the process is killed.
     let status = Rc::new(RefCell::new(None));
     let status_slot = status.clone();
-    let exit = env.run_node(node, move |env| {
+    let exit = run_node(node, move |_| {
         *status_slot.borrow_mut() = Some(main(&arguments));
         // Returning from `main` terminates all other threads.
-        env.crash_nodes(Some(node), None);
+        aidb_sim::runtime::nodes::crash_nodes(Some(node), None);
     });
 
     format_markers::check_disk(node, None);
@@ -299,7 +299,7 @@ fn skips_last_save(shared: &Shared, node: u8) -> bool {
 }
 
 /// Handles a killed process. Returns the restart delay in milliseconds.
-fn on_kill(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
+fn on_kill(env: &Env, shared: &Shared, node: u8, exit: Exit) -> u32 {
     let how = if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" };
     env.tell(|| format!("node {node}: {how}"));
 
@@ -309,7 +309,7 @@ fn on_kill(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
 }
 
 /// Checks an exit with status 0. Returns the restart delay in milliseconds.
-fn on_clean_exit(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
+fn on_clean_exit(env: &Env, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: exits with status 0"));
     if shared.node(node, |node_state| node_state.is_stopping) {
         // The signal explains this exit. Keep counting any pending `SHUTDOWN`, because it may reach the next process.
@@ -325,7 +325,7 @@ fn on_clean_exit(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
 }
 
 /// Checks an error exit and follows the error's advice. Returns the restart delay in milliseconds.
-fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32 {
+fn on_error_exit(env: &Env, shared: &Shared, node: u8, reason: String) -> u32 {
     env.tell(|| format!("node {node}: exits with an error: {reason}"));
     let has_cause = |template| cause_in(&reason, template).is_some();
     let wants_empty_directory =
@@ -385,7 +385,7 @@ fn parse_aof_error(reason: &str) -> Option<(&str, u64)> {
 }
 
 /// Records that a node has permanently left its cluster, which is valid only after `CLUSTER FORGET`.
-fn retire(env: &SimEnv, shared: &Shared, node: u8, reason: &str) {
+fn retire(env: &Env, shared: &Shared, node: u8, reason: &str) {
     if shared.node(node, |node_state| node_state.open_forgets == 0) {
         let reason = format!("node {node} left although no CLUSTER FORGET was accepted for it; {reason}");
         env.violation("false-refusal", reason);

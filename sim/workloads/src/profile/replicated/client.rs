@@ -13,7 +13,8 @@ use aidb::replicated::{Replicated, Watch};
 use aidb::{Error, ErrorKind, Result, WriteBatch};
 use aidb_sim::host::world;
 use aidb_sim::runtime::net::address_of;
-use aidb_sim::{SimEnv, SimNode};
+use aidb_sim::runtime::nodes::{crash_nodes, loss};
+use aidb_sim::{SimNode, Simulated};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -71,7 +72,7 @@ pub(super) struct NodeHandles {
     pub(super) views: [RefCell<Option<Rc<OpenView>>>; 2],
     pub(super) caches: RefCell<BTreeMap<Prefix, OpenCache>>,
     pub(super) mirror: RefCell<Option<RowMirror>>,
-    pub(super) watches: RefCell<BTreeMap<Prefix, Watch<SimEnv>>>,
+    pub(super) watches: RefCell<BTreeMap<Prefix, Watch>>,
     /// The prefixes whose watch a client is using.
     pub(super) busy_watches: RefCell<BTreeSet<Prefix>>,
 }
@@ -99,7 +100,7 @@ impl NodeHandles {
 #[derive(Clone)]
 pub(super) struct MapClient {
     pub(super) node: SimNode,
-    pub(super) db: Rc<Replicated<SimEnv>>,
+    pub(super) db: Rc<Replicated>,
     pub(super) handles: Rc<NodeHandles>,
     pub(super) run: Rc<MapRun>,
 }
@@ -244,8 +245,7 @@ impl MapClient {
     }
 
     fn crash(&self, node: Option<u8>, loses_power: bool) {
-        let env = self.node.env();
-        env.crash_nodes(node, loses_power.then(|| env.loss(self.run.steps_started.get())));
+        crash_nodes(node, loses_power.then(|| loss(self.run.steps_started.get())));
     }
 
     fn restart(&self, exit: ExitKind) -> Result<()> {
@@ -369,7 +369,7 @@ pub(super) fn now_ns() -> u64 {
 
 /// Cuts the calling thread's node off from the others for up to `seconds`, unless the faults have ended.
 pub(super) fn isolate_own_node(seconds: u64) {
-    let node = SimEnv::RUNNING.process().node;
+    let node = Env::current().process().node;
     let until_second = now_ns() / 1_000_000_000 + seconds;
     world().core.borrow_mut().faults.isolate(node, until_second);
 }

@@ -5,7 +5,6 @@ use crate::check::replicated::{Lifetime, MapEdit, last_edit_of};
 use aidb::env::Env;
 use aidb::replicated::{Cluster, Data, LeaseId};
 use aidb::{Error, Result};
-use aidb_sim::SimEnv;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,7 +46,7 @@ pub(super) fn register(cluster: Cluster, stall: Arc<AtomicBool>) -> Cluster {
         if stall.swap(false, Ordering::Relaxed) {
             // A transfer would wait for the command, so only an election can take leadership away.
             isolate_own_node(STALL.as_secs() / 2);
-            SimEnv::default().sleep(STALL);
+            Env::default().sleep(STALL);
         }
         Ok(serde_json::to_vec(&report).expect("a report is serializable"))
     };

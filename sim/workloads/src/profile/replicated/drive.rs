@@ -6,14 +6,14 @@ use super::shared::{INITIAL_NODES, JOINER, MapRun, Stage};
 use super::workload::MapWorkload;
 use crate::check::replicated::MapHistory;
 use crate::profile::{Counts, Run};
-use aidb::env::{Env, EnvJoin};
+use aidb::env::Env;
 use aidb::replicated::{Cluster, Replicated};
 use aidb::{Error, ErrorKind, Options, Result};
 use aidb_consensus::raft::Entry;
 use aidb_sim::host::world;
-use aidb_sim::run_until_done;
 use aidb_sim::runtime::net::address_of;
-use aidb_sim::{Rate, SimEnv, SimNode, WorldConfig};
+use aidb_sim::{Rate, SimNode, WorldConfig};
+use aidb_sim::{Simulated, run_until_done};
 use std::any::Any;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ pub(crate) fn run(config: &WorldConfig, workload: &MapWorkload) -> Run {
 
     let driver_run = run.clone();
     let seed = config.seed;
-    let driver = move |env: SimEnv| {
+    let driver = move |env: Env| {
         assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
         let node_run = driver_run.clone();
         let program = move |node: &SimNode| match process(node, &node_run) {
@@ -87,7 +87,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     outcome
 }
 
-fn open(node: &SimNode, run: &MapRun) -> Result<Replicated<SimEnv>> {
+fn open(node: &SimNode, run: &MapRun) -> Result<Replicated> {
     let workload = &run.workload;
     let own = address_of(node.number());
     let mut cluster = match node.number() {

@@ -15,9 +15,11 @@ use super::leases::{Holder, LASTING_LOCK};
 use super::shared::{INITIAL_NODES, Stage};
 use super::workload::{Api, BrokenDisk, LeaseTtl};
 use super::writes::add_ballast;
-use aidb::env::Env;
 use aidb::{Result, WriteBatch};
+use aidb_env::hooks;
+use aidb_sim::runtime::disk::delay_syncs;
 use aidb_sim::runtime::net::address_of;
+use aidb_sim::runtime::nodes::end_faults;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,7 +47,7 @@ impl MapClient {
         }
 
         if self.run.workload.settings.calms_early {
-            self.node.env().end_faults(1);
+            end_faults(1);
         }
         self.keep_only(Holder::is_lasting_lock);
         self.await_that("it sees the intended members", || self.has_intended_members())?;
@@ -116,7 +118,7 @@ impl MapClient {
     fn pass_lasting_lock(&self) -> Result<()> {
         let env = self.node.env();
         self.meet(Stage::Quiet)?;
-        env.end_faults(1);
+        end_faults(1);
 
         // A stalled command would hold up the lock, and its transfers could make the broken disk's node the leader.
         self.run.stall.store(false, Ordering::Relaxed);
@@ -158,7 +160,7 @@ impl MapClient {
             self.node.env().sleep(SETTLE_TIME);
             match fault {
                 Some(BrokenDisk::Full(_)) => set_disk_full(number, true),
-                _ => self.node.env().delay_syncs(number, DISK_FAULT_TIME, DISK_FAULT_TIME),
+                _ => delay_syncs(number, DISK_FAULT_TIME, DISK_FAULT_TIME),
             }
         }
         self.meet(Stage::DiskBroken)?;
@@ -187,7 +189,7 @@ impl MapClient {
         let ttl = Duration::from_millis(LeaseTtl::Hour.get());
         let lock = |time| self.db.to_async().with_timeout(time).lock(LASTING_LOCK, ttl).wait().map(drop);
         let deadline_ns = now_ns() + GRANT_TIME.as_nanos() as u64;
-        let resends_early = || self.node.env().limit("replicated.retry_ms", RETRY_TIMEOUT_MS) < RETRY_TIMEOUT_MS;
+        let resends_early = || hooks::limit("replicated.retry_ms", RETRY_TIMEOUT_MS) < RETRY_TIMEOUT_MS;
 
         match lock(GRANT_TIME) {
             // A call that was sent twice fails if its session has expired, because the first copy may have run. A

@@ -6,7 +6,7 @@ use super::workload::{Api, Delay, Edit, Expiry, Key, LeaseTtl, LockMethod, Relea
 use aidb::Result;
 use aidb::env::{Env, Mono};
 use aidb::replicated::{Condition, Lease, LeaseId, Lock};
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -21,8 +21,8 @@ const WAITERS_MAX: u32 = 2;
 const TRUE_TIME_PERCENT: u64 = 98;
 
 enum Grant {
-    Lease(Lease<SimEnv>),
-    Lock(Lock<SimEnv>, &'static str),
+    Lease(Lease),
+    Lock(Lock, &'static str),
 }
 
 /// A lease or lock that a node holds.
@@ -33,7 +33,7 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    fn lease(&self) -> &Lease<SimEnv> {
+    fn lease(&self) -> &Lease {
         match &self.grant {
             Grant::Lease(lease) => lease,
             Grant::Lock(lock, _) => lock.lease(),
@@ -95,7 +95,7 @@ impl NodeHandles {
         let lock = if let Grant::Lock(_, name) = holder.grant { Some(name) } else { None };
         let is_lost = self.run.history.borrow().is_lost(holder.id(), lock);
         let now_ns = now_ns();
-        let now = SimEnv::RUNNING.now();
+        let now = Env::current().now();
         let remaining = holder.lease().remaining();
 
         holder.promised.update(|promised| promised.max(now.after(remaining)));
@@ -112,7 +112,7 @@ impl NodeHandles {
         &self,
         slot: Slot,
         ttl: LeaseTtl,
-        acquire: impl FnOnce(&str, Duration) -> Result<Option<Lock<SimEnv>>>,
+        acquire: impl FnOnce(&str, Duration) -> Result<Option<Lock>>,
     ) -> Result<bool> {
         let name = lock_name(ttl);
         let last_token = self.run.history.borrow().last_token(name);
@@ -134,7 +134,7 @@ impl NodeHandles {
     }
 
     /// Checks that closing the node has ended its waits and its leases.
-    pub(super) fn await_ended_waits(&self, env: &SimEnv) {
+    pub(super) fn await_ended_waits(&self, env: &Env) {
         let no_waiters = poll_fn(|_| if self.waiters.get() == 0 { Poll::Ready(()) } else { Poll::Pending });
         await_within(env, Duration::ZERO, "a lock wait outlived its node", no_waiters);
         for holder in [Slot::First, Slot::Second].into_iter().filter_map(|slot| self.holder(slot)) {

@@ -5,10 +5,10 @@ use super::command::GET;
 use super::waits::{await_within, within};
 use super::workload::{Api, KEYS, Key, Prefix, ReadMethod, Slot, Span, WatchStart};
 use crate::check::replicated::{MapMoment, ModelKey};
-use aidb::lsm::Engine;
+use aidb::lsm::DB;
 use aidb::replicated::{Cache, Cached, Revision, Versioned, View, Watch};
 use aidb::{Entry, ErrorKind, Options, Result};
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) struct OpenView {
 }
 
 pub(super) struct OpenCache {
-    cache: Cache<SimEnv>,
+    cache: Cache,
     /// The revision that the cache last reported as changed.
     reported: Revision,
 }
@@ -165,7 +165,7 @@ impl MapClient {
         let dir = format!("/backup{}", self.node.env().bits());
         let began = self.now();
         self.db.backup(&dir)?;
-        let pairs = pairs_of(Engine::open_in(self.node.env(), &dir, Options::default())?.iter())?;
+        let pairs = pairs_of(DB::open_in(self.node.env(), &dir, Options::default())?.iter())?;
 
         for key in KEYS.map(Key::get) {
             let value = pairs.iter().find(|(stored, _)| stored == key).map(|(_, value)| value);
@@ -196,7 +196,7 @@ impl MapClient {
     }
 
     /// Runs `body` on the node's watch of `prefix`, unless another client is using it.
-    fn use_watch(&self, prefix: Prefix, body: impl FnOnce(&mut Watch<SimEnv>) -> Result<()>) -> Result<()> {
+    fn use_watch(&self, prefix: Prefix, body: impl FnOnce(&mut Watch) -> Result<()>) -> Result<()> {
         let handles = &self.handles;
         if !handles.busy_watches.borrow_mut().insert(prefix) {
             return Ok(());
@@ -227,7 +227,7 @@ impl MapClient {
     fn take_changes(
         &self,
         prefix: Prefix,
-        watch: &mut Watch<SimEnv>,
+        watch: &mut Watch,
         count: usize,
         time: Duration,
         is_async: bool,

@@ -4,7 +4,8 @@ use super::workload::{MapStep, MapWorkload, Prefix};
 use crate::check::replicated::{Finding, MapHistory};
 use crate::check::typed_rows::TypedHistory;
 use aidb::replicated::Revision;
-use aidb_sim::SimEnv;
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -93,7 +94,7 @@ impl MapRun {
     pub(super) fn enforce<T>(&self, verdict: Result<T, Finding>) -> T {
         match self.finding.take().map_or(verdict, Err) {
             Ok(value) => value,
-            Err((kind, message)) => SimEnv::RUNNING.violation(kind, message),
+            Err((kind, message)) => Env::current().violation(kind, message),
         }
     }
 

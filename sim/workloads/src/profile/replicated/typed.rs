@@ -7,7 +7,6 @@ use crate::check::typed_rows::{MAP_NAMES, ROW_KEYS, RowChange, TypedHistory, Typ
 use aidb::env::Env;
 use aidb::replicated::{Cluster, CommandDef, Data, Map, MapEvent, Mirror, Txn};
 use aidb::{ErrorKind, MapDef, Postcard, Result};
-use aidb_sim::SimEnv;
 use std::time::Duration;
 
 const MAPS: [MapDef<u8, u32, Postcard>; 2] = [MapDef::new(MAP_NAMES[0]), MapDef::new(MAP_NAMES[1])];
@@ -24,8 +23,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_millis(100);
 const SLOW_APPLY_TIME: Duration = Duration::from_millis(50);
 
 type PairArgument = (u8, [u32; 2], bool);
-type TypedMap = Map<u8, u32, Postcard, SimEnv>;
-pub(super) type RowMirror = Mirror<TypedRows, SimEnv>;
+type TypedMap = Map<u8, u32, Postcard>;
+pub(super) type RowMirror = Mirror<TypedRows>;
 
 pub(super) fn define(cluster: Cluster) -> Cluster {
     cluster.define(PUT_PAIR, |data: &mut Data<'_>, (key, values, gives_up)| {
@@ -45,7 +44,7 @@ fn row_change(event: MapEvent<u8, u32>) -> RowChange {
     }
 }
 
-fn apply(env: SimEnv, map: usize) -> impl Fn(&mut TypedRows, MapEvent<u8, u32>) {
+fn apply(env: Env, map: usize) -> impl Fn(&mut TypedRows, MapEvent<u8, u32>) {
     move |rows, event| match row_change(event) {
         RowChange::Put(key, value) => {
             if value % 4 == 0 {

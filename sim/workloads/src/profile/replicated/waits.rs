@@ -4,7 +4,7 @@
 //! reading a clock. A pause lengthens only one sleep.
 
 use aidb::env::Env;
-use aidb_sim::{SimEnv, SimNode};
+use aidb_sim::{SimNode, Simulated};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const OVERRUN_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the output of `future`, or fails the run with `message` if it does not complete within `timeout`.
-pub(super) fn await_within<F: Future>(env: &SimEnv, timeout: Duration, message: &str, future: F) -> F::Output {
+pub(super) fn await_within<F: Future>(env: &Env, timeout: Duration, message: &str, future: F) -> F::Output {
     let mut future = pin!(future);
     let polls = (timeout + OVERRUN_MAX).as_millis() / POLL_INTERVAL.as_millis();
     for _ in 0..=polls {

@@ -9,7 +9,6 @@ use super::workload::{Api, CommandEnding, Delay, Edit, Expiry, Fate, KEYS, Key, 
 use crate::check::replicated::{Lifetime, MapEdit, MapHistory, MapMoment, ModelKey};
 use aidb::replicated::{Call, Condition, LeaseId, Revision, Txn, Versioned};
 use aidb::{ErrorKind, Result, WriteBatch};
-use aidb_sim::SimEnv;
 use std::time::Duration;
 
 /// The marker keys, which sort before and after all others, because a command's puts reach the log in key order.
@@ -64,8 +63,8 @@ impl Guard {
 
 /// A call of a pipeline that has started.
 enum Started {
-    Write(Call<(), SimEnv>),
-    Command(Call<Vec<u8>, SimEnv>),
+    Write(Call<()>),
+    Command(Call<Vec<u8>>),
 }
 
 impl MapClient {

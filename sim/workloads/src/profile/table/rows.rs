@@ -28,7 +28,7 @@ pub(in crate::profile) const FAULTS: &[Row] = &[
     ("latency_ns_max", &[0, 0, 50_000, 5_000_000]),
     ("buggify", one_in(2)),
     ("copy_on_write", one_in(3)),
-    // Lowers the thresholds that the product reads through `Env::limit`.
+    // Lowers the thresholds that the product reads through `hooks::limit`.
     ("low_limits", one_in(2)),
 ];
 

@@ -9,8 +9,7 @@ use super::figures_path;
 use super::sheet::{Column, Sheet};
 use aidb::Result;
 use aidb::env::Env;
-use aidb::lsm::{Compression, Durability, Engine, Options};
-use aidb_sim::SimEnv;
+use aidb::lsm::{Compression, DB, Durability, Options};
 use aidb_sim::story::told;
 use std::cell::Cell;
 use std::time::Duration;
@@ -44,8 +43,8 @@ fn options() -> Options {
 }
 
 /// Runs a workload in which each step writes one value, and returns one measurement per column.
-fn measure(env: &SimEnv, options: Options, mut step: impl FnMut(&Db, u64) -> Result<()>) -> Result<[f64; 3]> {
-    let db = Engine::open_in(env.clone(), DIR, options)?;
+fn measure(env: &Env, options: Options, mut step: impl FnMut(&Db, u64) -> Result<()>) -> Result<[f64; 3]> {
+    let db = DB::open_in(env.clone(), DIR, options)?;
     let mut samples = Vec::new();
     for number in 0..=WARM_UP_STEPS + MEASURED_STEPS {
         step(&db, number)?;
@@ -72,7 +71,7 @@ fn measure(env: &SimEnv, options: Options, mut step: impl FnMut(&Db, u64) -> Res
     ])
 }
 
-fn add_row(sheet: &mut Sheet, name: &str, workload: fn(&SimEnv) -> Result<[f64; 3]>) {
+fn add_row(sheet: &mut Sheet, name: &str, workload: fn(&Env) -> Result<[f64; 3]>) {
     let figures = Cell::new([0.0; 3]);
     told(Vec::new(), |harness| figures.set(finished(harness, workload).expect("the workload should succeed")));
     sheet.add(name.to_owned(), &figures.get());
@@ -101,7 +100,7 @@ fn overwrite(db: &Db, number: u64) -> Result<()> {
 
 /// Overwrites all keys under a snapshot, which is dropped early in the measurement. The writes then move to a few hot
 /// keys, so no ordinary compaction reaches the versions that the snapshot retained.
-fn long_lived_snapshot(env: &SimEnv) -> Result<[f64; 3]> {
+fn long_lived_snapshot(env: &Env) -> Result<[f64; 3]> {
     let mut snapshots = Vec::new();
     measure(env, options(), |db, number| {
         if number == LIVE_VALUES {

@@ -1,15 +1,15 @@
 //! A corrupt block or blob costs only the keys in it, which the application can then remove.
 
 use super::{incompressible, pick, with_many_options};
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::{Env, OpenMode};
 use aidb::lsm::CorruptValue;
-use aidb::{Engine, KeyspaceOptions, Options, Result, WriteBatch};
-use aidb_sim::SimEnv;
+use aidb::{DB, KeyspaceOptions, Options, Result, WriteBatch};
+use aidb_sim::Simulated;
 use std::path::Path;
 
 const DIR: &str = "/db";
 
-fn corrupt_newest(env: &SimEnv, extension: &str) {
+fn corrupt_newest(env: &Env, extension: &str) {
     let paths = env.disk().list(DIR.as_ref()).unwrap().into_iter().map(|entry| Path::new(DIR).join(entry.name));
     let newest = paths.filter(|path| path.extension().is_some_and(|found| found == extension)).max().unwrap();
     let file = env.disk().open(&newest, OpenMode::ReadWrite).unwrap();
@@ -26,7 +26,7 @@ fn a_corrupt_block_is_reported_until_a_range_delete_covers_it() {
             l0_stall_files: 3,
             ..Options::default()
         };
-        let engine = Engine::open_in(env.clone(), DIR, options)?;
+        let engine = DB::open_in(env.clone(), DIR, options)?;
         engine.ingest((0..9u8).map(|key| ([key], incompressible(env, 500))))?;
         corrupt_newest(env, "sst");
 
@@ -51,7 +51,7 @@ fn a_corrupt_block_is_reported_until_a_range_delete_covers_it() {
 #[test]
 fn a_corrupt_blob_costs_exactly_the_listed_keys() {
     with_many_options(|env, options| {
-        let engine = Engine::open_in(env.clone(), DIR, options)?;
+        let engine = DB::open_in(env.clone(), DIR, options)?;
         let options = KeyspaceOptions { separated_value_bytes_min: Some(32), ..KeyspaceOptions::default() };
         let blobs = engine.keyspace("blobs", options)?;
         let value = incompressible(env, 3200);

@@ -6,7 +6,8 @@
 use super::{pick, with_many_options};
 use aidb::lsm::merge::{AddI64, Max, Min};
 use aidb::{DB, ErrorKind, KeyspaceOptions, MergeOperator, Options, Readable, Result};
-use aidb_sim::SimEnv;
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use std::sync::Arc;
 
 const KEYSPACE: &str = "merged";
@@ -38,7 +39,7 @@ fn a_key_reads_as_its_operands_folded_in_order() {
     with_many_options(run);
 }
 
-fn run(env: &SimEnv, options: Options) -> Result<()> {
+fn run(env: &Env, options: Options) -> Result<()> {
     let (operator, fold): (Arc<dyn MergeOperator>, Fold) = match env.below(5) {
         0 => (Arc::new(Max), |a, b| std::cmp::max_by_key(a, b, |number| encode(*number))),
         1 => (Arc::new(Min), |a, b| std::cmp::min_by_key(a, b, |number| encode(*number))),

@@ -4,8 +4,9 @@
 //! and only if it reads back equal. A rejected value leaves the map as it was.
 
 use super::{pick, with_many_options};
-use aidb::{Engine, Json, MapDef, Options, Result, Verified};
-use aidb_sim::SimEnv;
+use aidb::{DB, Json, MapDef, Options, Result, Verified};
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use serde::{Deserialize, Serialize, Serializer};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +100,7 @@ impl Document {
     }
 }
 
-fn document(env: &SimEnv) -> Document {
+fn document(env: &Env) -> Document {
     let text = pick(env, &["", "name", "title", "Ada"]).to_owned();
     let number = env.bits();
     let x = number as u8;
@@ -125,8 +126,8 @@ fn a_value_is_rejected_only_if_json_would_lose_it() {
     with_many_options(run);
 }
 
-fn run(env: &SimEnv, options: Options) -> Result<()> {
-    let engine = Engine::open_in(env.clone(), "/documents", options)?;
+fn run(env: &Env, options: Options) -> Result<()> {
+    let engine = DB::open_in(env.clone(), "/documents", options)?;
     let map = engine.map(DOCUMENTS)?;
     let verified = engine.map(VERIFIED_DOCUMENTS)?;
     let mut stored = None;

@@ -1,12 +1,11 @@
 //! The engine's estimates of its size and garbage, and the limits on its write rate and on what a close leaves.
 
 use super::{incompressible, pick, with_many_options};
-use aidb::env::Env;
 use aidb::lsm::CompactionStyle;
-use aidb::{Engine, KeyspaceOptions, Options, Result, WriteBatch};
+use aidb::{DB, KeyspaceOptions, Options, Result, WriteBatch};
 use aidb_engine::log::verify::verify;
 use aidb_engine::lsm::DiskLimit;
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ const DIR: &str = "/db";
 /// A value size large enough that the engine checks its rate limit after every value.
 const LARGE_BYTES: u64 = 70_000;
 
-fn write_large(engine: &Engine<SimEnv>, keys: Range<u8>) -> Result<()> {
+fn write_large(engine: &DB, keys: Range<u8>) -> Result<()> {
     let mut batch = WriteBatch::new();
     for key in keys {
         batch.put([key], incompressible(engine.env(), LARGE_BYTES as usize));
@@ -25,7 +24,7 @@ fn write_large(engine: &Engine<SimEnv>, keys: Range<u8>) -> Result<()> {
 #[test]
 fn a_full_compaction_makes_the_estimates_exact() {
     with_many_options(|env, options| {
-        let engine = Engine::open_in(env.clone(), DIR, options)?;
+        let engine = DB::open_in(env.clone(), DIR, options)?;
         let keyspace = engine.keyspace("second", KeyspaceOptions::default())?;
         for _ in 0..20 {
             let (key, value) = ([env.below(9) as u8], incompressible(env, pick(env, &[0, 8, 160, 2400])));
@@ -54,7 +53,7 @@ fn a_full_compaction_makes_the_estimates_exact() {
 fn a_sampled_key_count_is_within_four_standard_errors() {
     const KEYS: u16 = 1200;
     with_many_options(|env, _| {
-        let engine = Engine::open_in(env.clone(), DIR, Options { block_bytes: 64, ..Options::default() })?;
+        let engine = DB::open_in(env.clone(), DIR, Options { block_bytes: 64, ..Options::default() })?;
         engine.ingest((0..KEYS).map(|key| (key.to_be_bytes(), "value")))?;
         engine.delete_range(&[0, 0][..]..&pick(env, &[1, 300, KEYS]).to_be_bytes()[..])?;
 
@@ -85,7 +84,7 @@ fn a_flush_respects_the_rate_limit_after_a_stall() {
         // Each value fills a memtable, so the writer stalls behind a slow flush.
         let burst = options.immutable_memtables_max as u8 + 2;
         let engine =
-            Engine::open_in(env.clone(), DIR, Options { background_bytes_per_second: BYTES_PER_SECOND, ..options })?;
+            DB::open_in(env.clone(), DIR, Options { background_bytes_per_second: BYTES_PER_SECOND, ..options })?;
         for key in 0..burst {
             write_large(&engine, key..key + 1)?;
         }
@@ -108,8 +107,7 @@ fn a_flush_respects_the_rate_limit_after_a_stall() {
 fn deleted_values_count_as_garbage_until_their_space_is_freed() {
     const KEYS: u8 = 8;
     with_many_options(|env, options| {
-        let engine =
-            Engine::open_in(env.clone(), DIR, Options { compaction_style: CompactionStyle::Leveled, ..options })?;
+        let engine = DB::open_in(env.clone(), DIR, Options { compaction_style: CompactionStyle::Leveled, ..options })?;
         write_large(&engine, 0..KEYS)?;
         // Move all values into one level, so that no other table skews the estimate.
         engine.force_compaction()?;
@@ -136,7 +134,7 @@ fn a_close_trims_the_wal_if_every_commit_is_in_a_table() {
     with_many_options(|env, options| {
         // To avoid extra syncs, the engine does not trim a WAL that fills at most an eighth of a segment.
         let bytes_max = options.wal_segment_bytes / 8;
-        let engine = Engine::open_in(env.clone(), DIR, options)?;
+        let engine = DB::open_in(env.clone(), DIR, options)?;
         for key in 0..20 {
             engine.put([key], incompressible(env, 600))?;
         }

@@ -3,12 +3,13 @@
 mod recovery;
 
 use super::support::{DIR, Db, power_fails, run_fault_free, run_once, shuffled, small, sync_fails, write_fails};
-use aidb::env::{Disk, Env, EnvJoin};
+use aidb::env::Env;
 use aidb::lsm::repair_in;
 use aidb::{ErrorKind, Index, IndexedMap, MapDef, Options, Plain, RepairOptions, Result, TransactionOptions, backup};
+use aidb_env::JoinHandle;
 use aidb_sim::story::{files, flip, healed, told};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Outcome, SimEnv};
+use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Outcome, Simulated};
 use aidb_workloads::case::Case;
 use std::path::Path;
 use std::time::Duration;
@@ -82,7 +83,7 @@ fn the_model_detects_planted_bugs() {
 const SEATS: MapDef<u8, u8> = MapDef::new("seats").version(2);
 const BY_SEAT: Index<u8, u8> = Index::unique("seat", |seat| Some(*seat));
 
-fn open(env: &SimEnv, dir: &str) -> Result<(Db, IndexedMap<u8, u8, Plain, SimEnv>)> {
+fn open(env: &Env, dir: &str) -> Result<(Db, IndexedMap<u8, u8, Plain>)> {
     let db = Db::open_in(env.clone(), dir, small())?;
     let seats = db.migrate(SEATS).with(BY_SEAT).open()?;
     Ok((db, seats))
@@ -106,7 +107,7 @@ fn racing_writers_never_share_a_unique_key() {
                     }
                 })
             });
-            assert_eq!(writers.map(EnvJoin::join), [true; 4]);
+            assert_eq!(writers.map(JoinHandle::join), [true; 4]);
             db.close()
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -169,7 +170,7 @@ fn checkpoints_backups_and_repairs_keep_versions_and_indexes() {
 #[test]
 fn discarding_a_corrupt_row_frees_its_unique_key() {
     const BY_INITIAL: Index<Vec<u8>, u8> = Index::unique("initial", |bytes| bytes.first().copied());
-    let open = |env: &SimEnv| {
+    let open = |env: &Env| {
         let db = Db::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(32), ..small() })?;
         db.migrate(MapDef::<u8, Vec<u8>>::new("files")).with(BY_INITIAL).open().map(|map| (db, map))
     };

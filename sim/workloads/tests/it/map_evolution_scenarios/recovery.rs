@@ -1,12 +1,12 @@
 //! An upgrade of two maps that is stopped at each disk operation, and then restarted, repaired or given more space.
 
 use crate::support::{DIR, Db, power_fails, small, with_planted_bug};
-use aidb::env::{Disk, Env};
+use aidb::env::Env;
 use aidb::lsm::repair_in;
 use aidb::{Durability, ErrorKind, Index, MapDef, Options, RepairOptions, Result};
 use aidb_sim::story::{flip, healed, process, world};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{At, Fault, FaultEvent, Harness, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Outcome, WorldConfig, run};
 use std::path::Path;
 
 /// This many rows do not fit in the sort buffer.
@@ -18,12 +18,12 @@ fn definition(name: &str, version: u32) -> MapDef<'_, u16, u32> {
     MapDef::new(name).version(version)
 }
 
-fn open(env: &SimEnv) -> Result<Db> {
+fn open(env: &Env) -> Result<Db> {
     Db::open_in(env.clone(), DIR, Options { durability: Durability::Sync, ..small() })
 }
 
 /// Leaves some rows of each map in a table, and some in the WAL.
-fn first_release(env: &SimEnv) -> Result<()> {
+fn first_release(env: &Env) -> Result<()> {
     let db = open(env)?;
     for name in NAMES {
         let map = db.map(definition(name, 1))?;
@@ -58,7 +58,7 @@ fn check(db: &Db) -> Result<usize> {
     Ok(rows)
 }
 
-fn check_complete(env: &SimEnv) -> Result<()> {
+fn check_complete(env: &Env) -> Result<()> {
     let db = open(env)?;
     assert_eq!(check(&db)?, 2 * usize::from(ROWS));
     upgrade(&db)?;

@@ -6,7 +6,7 @@ use aidb::Result;
 use aidb::env::Env;
 use aidb::replicated::{Cluster, Data};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Rate, SimEnv, SimNode, Test};
+use aidb_sim::{FaultConfig, Rate, SimNode, Test};
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -19,12 +19,12 @@ const LATE_POLLS_MAX: u32 = 5;
 
 /// A command that outlasts [`TIMEOUT`].
 fn slow(_: &mut Data, _: &[u8]) -> Result<Vec<u8>> {
-    SimEnv::default().sleep(2 * TIMEOUT);
+    Env::default().sleep(2 * TIMEOUT);
     Ok(Vec::new())
 }
 
 /// Starts calls that time out, and asserts that the last one does so on time.
-fn time_out(env: &SimEnv, db: &Map) {
+fn time_out(env: &Env, db: &Map) {
     // Each deadline is earlier than the previous one, so the node keeps resetting its timer and pauses often hit that.
     let mut timeout = TIMEOUT;
     let (mut call, deadline) = loop {

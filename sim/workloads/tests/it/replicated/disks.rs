@@ -1,13 +1,13 @@
 //! Corrupt, slow and hung disks: one scenario per repair rule, plus randomized runs that add all other faults.
 
 use super::{Map, current_view, said, seeds};
-use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, read_file, write_file_atomic};
+use aidb::env::{Env, Mutex, OpenMode, read_file, write_file_atomic};
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, RepairOptions, Result};
 use aidb_consensus::cluster::repair_tables_of_node;
-use aidb_sim::runtime::disk::{Harm, Spell};
+use aidb_sim::runtime::disk::{Harm, Spell, cast, delay_syncs, harm_text, harmed_files};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Rate, SimEnv, SimNode, Test, roll};
+use aidb_sim::{FaultConfig, Rate, SimNode, Simulated, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -37,14 +37,14 @@ fn health(db: &Map) -> Option<NodeHealth> {
     status.nodes.into_iter().rfind(|node| node.address == status.own)?.health
 }
 
-fn is_healed(env: &SimEnv, node: u8, db: &Map) -> bool {
-    env.harmed_files(node).is_empty() && health(db).is_some_and(|health| health.state.is_ready())
+fn is_healed(node: u8, db: &Map) -> bool {
+    harmed_files(node).is_empty() && health(db).is_some_and(|health| health.state.is_ready())
 }
 
 /// A three-node cluster controlled by a single thread.
 pub(super) struct Fixture {
-    env: SimEnv,
-    configs: BTreeMap<u8, (SimEnv, Cluster)>,
+    env: Env,
+    configs: BTreeMap<u8, (Env, Cluster)>,
     options: Options,
     nodes: BTreeMap<u8, Map>,
 }
@@ -99,16 +99,14 @@ impl Fixture {
 
     fn harm(&self, node: u8, part: &str, harm: Harm) {
         assert!(
-            self.env.harm(node, part, harm, if part.starts_with('.') { 400 } else { 0 }),
+            aidb_sim::runtime::disk::harm(node, part, harm, if part.starts_with('.') { 400 } else { 0 }),
             "node {node} has no {part}"
         );
     }
 
     /// Waits until all corruption is repaired, then verifies every node's data.
     fn await_repair(&self) -> Result<()> {
-        self.wait_until("all nodes are repaired", || {
-            self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db))
-        });
+        self.wait_until("all nodes are repaired", || self.nodes.iter().all(|(node, db)| is_healed(*node, db)));
         for db in self.nodes.values() {
             assert_keys(db, KEYS)?;
         }
@@ -146,7 +144,7 @@ pub(super) fn run_scenario_with(
     };
     test.shrink_runs(0).nodes(3).run(record_config, move |disks, clusters| {
         let configs = (1..).zip(disks.iter().cloned().zip(clusters.take().into_values())).collect();
-        let mut fixture = Fixture { env: SimEnv::default(), configs, options: options.clone(), nodes: BTreeMap::new() };
+        let mut fixture = Fixture { env: Env::default(), configs, options: options.clone(), nodes: BTreeMap::new() };
         for node in 1..=3 {
             fixture.open(node)?;
         }
@@ -190,7 +188,7 @@ fn corrupt_blob_file_is_repaired() {
 pub(super) fn two_corrupt_nodes(fixture: &mut Fixture, [leader, first, second]: [u8; 3]) -> Result<()> {
     for (node, harm) in [(first, Harm::Cut), (second, Harm::BadSector)] {
         fixture.harm(node, TABLE, harm);
-        fixture.env.delay_syncs(node, SECOND / 5, 9 * SECOND);
+        delay_syncs(node, SECOND / 5, 9 * SECOND);
     }
     let calls = fixture.nodes[&leader].to_async().with_timeout(SECOND * 4 / 5);
     for _ in 0..25 {
@@ -291,10 +289,10 @@ fn a_node_without_tables_sends_its_log_to_a_lagging_peer() {
 
 pub(super) fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     for node in nodes {
-        assert!(fixture.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
+        assert!(harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
     }
     fixture.env.sleep(8 * SECOND);
-    assert!(nodes.iter().all(|node| fixture.env.harmed_files(*node).len() == 1), "a corrupt replica was deleted");
+    assert!(nodes.iter().all(|node| harmed_files(*node).len() == 1), "a corrupt replica was deleted");
     assert!(nodes.iter().all(|node| fixture.has_state(*node, HealthState::Damaged)));
     let errors: Vec<Error> =
         (0..KEYS).filter_map(|key| fixture.nodes[&1].get(key.to_string()).map(Option::unwrap).err()).collect();
@@ -311,7 +309,7 @@ fn key_corrupt_on_all_replicas_leaves_other_keys_available() {
 fn copies_with_damage_in_different_keys_repair_each_other() {
     run_scenario(|fixture, nodes| {
         for node in nodes {
-            assert!(fixture.env.harm(node, TABLE, Harm::Flip, 250 * u16::from(node)));
+            assert!(aidb_sim::runtime::disk::harm(node, TABLE, Harm::Flip, 250 * u16::from(node)));
         }
         fixture.await_repair()
     });
@@ -438,7 +436,7 @@ fn lagging_node_is_not_a_repair_source() {
 fn recovers_from_read_errors_on_all_nodes() {
     run_scenario(|fixture, nodes| {
         for node in nodes {
-            fixture.env.cast(node, Spell::ReadsFail, 5 * SECOND);
+            cast(node, Spell::ReadsFail, 5 * SECOND);
         }
         fixture.env.sleep(5 * SECOND);
         fixture.await_repair()
@@ -448,7 +446,7 @@ fn recovers_from_read_errors_on_all_nodes() {
 #[test]
 fn leader_with_hung_reads_steps_down() {
     run_scenario(|fixture, [leader, other, _]| {
-        fixture.env.cast(leader, Spell::ReadsHang, 12 * SECOND);
+        cast(leader, Spell::ReadsHang, 12 * SECOND);
         fixture.env.sleep(9 * SECOND);
         assert!(fixture.has_state(leader, HealthState::Stalled) && !fixture.has_leadership(leader));
         assert_keys(&fixture.nodes[&other], KEYS)?;
@@ -494,7 +492,7 @@ fn old_majority_is_fenced_after_recovery() {
 #[test]
 fn waiting_empty_nodes_join_recovered_cluster() {
     run_scenario(|fixture, [survivor, first, second]| {
-        let opened = Arc::new(Mutex::<SimEnv, _>::new(BTreeMap::new()));
+        let opened = Arc::new(Mutex::new(BTreeMap::new()));
         fixture.nodes.retain(|node, _| *node == survivor);
         for node in [first, second] {
             fixture.lose_dir(node);
@@ -518,7 +516,7 @@ fn waiting_empty_nodes_join_recovered_cluster() {
     });
 }
 
-fn copy_dir(from: &SimEnv, from_dir: &Path, to: &SimEnv, to_dir: &Path) {
+fn copy_dir(from: &Env, from_dir: &Path, to: &Env, to_dir: &Path) {
     to.disk().create_dir_all(to_dir).unwrap();
     for entry in from.disk().list(from_dir).unwrap() {
         let source = from_dir.join(&entry.name);
@@ -568,7 +566,7 @@ pub(super) fn transient_read_errors(fixture: &mut Fixture, [_, node, _]: [u8; 3]
     fixture.env.sleep(10 * SECOND);
     let before = tables(fixture);
 
-    fixture.env.cast(node, Spell::ReadsFail, SECOND / 10);
+    cast(node, Spell::ReadsFail, SECOND / 10);
     assert!(fixture.nodes[&node].local().get("0").is_err());
     fixture.env.sleep(5 * SECOND);
     assert_eq!(tables(fixture), before, "intact tables were replaced");
@@ -599,7 +597,7 @@ fn a_lost_directory_stays_without_a_majority() {
         fixture.nodes.clear();
         fixture.harm(node, "NODES", Harm::Cut);
         assert!(fixture.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot rejoin"));
-        assert_eq!(fixture.env.harmed_files(node), ["/db/node/NODES"]);
+        assert_eq!(harmed_files(node), ["/db/node/NODES"]);
         Ok(())
     });
 }
@@ -616,7 +614,7 @@ fn corrupt_data_is_deleted_for_space_only_with_a_healthy_majority() {
             health(&fixture.nodes[&node]).is_some_and(|health| health.cause.contains("lacks space"))
         });
         fixture.env.sleep(2 * SECOND);
-        assert_eq!(fixture.env.harmed_files(node).len(), 1);
+        assert_eq!(harmed_files(node).len(), 1);
         fixture.open(other)?;
         fixture.await_repair()
     });
@@ -655,9 +653,9 @@ fn scrub_drops_corrupt_log_segment() {
         aidb_sim::test(0..1),
         Options { memtable_bytes: 8 << 20, ..options() },
         |fixture, [leader, ..]| {
-            assert!(fixture.env.harm(leader, "raft/00000000000000000002", Harm::Flip, 400));
+            assert!(aidb_sim::runtime::disk::harm(leader, "raft/00000000000000000002", Harm::Flip, 400));
             fixture.wait_until("the segment is dropped", || {
-                fixture.env.harmed_files(leader).iter().all(|path| !path.ends_with("2.log"))
+                harmed_files(leader).iter().all(|path| !path.ends_with("2.log"))
             });
             fixture.nodes.remove(&leader);
             fixture.open(leader)?;
@@ -668,11 +666,11 @@ fn scrub_drops_corrupt_log_segment() {
 
 fn slow_and_hanging(fixture: &mut Fixture, [leader, other, _]: [u8; 3]) -> Result<()> {
     let writes = || fixture.nodes[&other].put("key", "value").is_ok();
-    fixture.env.delay_syncs(leader, SECOND / 4, 1000 * SECOND);
+    delay_syncs(leader, SECOND / 4, 1000 * SECOND);
     fixture.wait_until("the slow leader steps down", || {
         writes() && fixture.has_state(leader, HealthState::Slow) && !fixture.has_leadership(leader)
     });
-    fixture.env.delay_syncs(leader, 5 * SECOND, 5 * SECOND);
+    delay_syncs(leader, 5 * SECOND, 5 * SECOND);
     fixture.wait_until("others see the stall", || {
         writes() && fixture.nodes[&other].status().is_ok_and(|status| status.to_string().contains("stalled"))
     });
@@ -724,7 +722,7 @@ fn write_and_inject_faults(node: &SimNode, run_state: &RunState) -> Result<()> {
     let number = node.number();
     run_state.clusters.borrow_mut().insert(number, cluster(node));
     let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
-    while run_state.acknowledged.get() < KEYS || !is_healed(&env, number, &db) {
+    while run_state.acknowledged.get() < KEYS || !is_healed(number, &db) {
         let next = run_state.acknowledged.get();
         let harm = [Harm::Flip, Harm::Cut, Harm::BadSector][env.below(3) as usize];
         if next < KEYS && db.put(next.to_string(), value(next)).is_ok() {
@@ -743,13 +741,13 @@ fn write_and_inject_faults(node: &SimNode, run_state: &RunState) -> Result<()> {
             run_state.faulty_nodes.borrow_mut().push(number);
             match DISK_FAULTS[env.below(DISK_FAULTS.len() as u64) as usize] {
                 DiskFault::SlowSyncs => {
-                    env.delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND)
+                    delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND)
                 }
-                DiskFault::CorruptManifest if env.harm(number, "MANIFEST", harm, 0) => {
+                DiskFault::CorruptManifest if aidb_sim::runtime::disk::harm(number, "MANIFEST", harm, 0) => {
                     return Err(Error::not_found("it restarts"));
                 }
                 DiskFault::CorruptManifest | DiskFault::CorruptTable => {
-                    env.harm(number, TABLE, harm, env.below(1000) as u16);
+                    aidb_sim::runtime::disk::harm(number, TABLE, harm, env.below(1000) as u16);
                 }
             }
         }
@@ -768,7 +766,7 @@ fn disks_heal_beside_crashes_and_partitions() {
     aidb_sim::test(seeds(0..scaled(2, 300))).shrink_runs(0).nodes(3).run(
         write_and_inject_faults,
         |disks, run_state| {
-            let open = |(env, cluster): (&SimEnv, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
+            let open = |(env, cluster): (&Env, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
             let nodes: Vec<Map> =
                 disks.iter().zip(run_state.clusters.take().into_values()).map(open).collect::<Result<_>>()?;
             assert_keys_on_all(&nodes)
@@ -787,7 +785,7 @@ fn repair_while_idle(node: &SimNode, progress: &IdleRepair) -> Result<()> {
     let env = node.env();
     let number = node.number();
     let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
-    while !progress.is_harmed.get() || !is_healed(&env, number, &db) {
+    while !progress.is_harmed.get() || !is_healed(number, &db) {
         let key = progress.written.get();
         if number == 1 && key < KEYS && db.put(key.to_string(), value(key)).is_ok() {
             progress.written.set(key + 1);
@@ -795,7 +793,7 @@ fn repair_while_idle(node: &SimNode, progress: &IdleRepair) -> Result<()> {
         }
 
         if number == 3 && key == KEYS && !progress.is_harmed.get() {
-            progress.is_harmed.set(env.harm(number, TABLE, Harm::Flip, 400));
+            progress.is_harmed.set(aidb_sim::runtime::disk::harm(number, TABLE, Harm::Flip, 400));
         }
         env.sleep(SECOND / 3);
     }

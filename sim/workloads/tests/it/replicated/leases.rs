@@ -2,10 +2,11 @@
 
 use super::scenarios::{SECOND, kind, scenario};
 use super::{Map, open_map};
-use aidb::env::{Disk, Env, EnvJoin};
+use aidb::env::Env;
 use aidb::replicated::{ChangeKind, Cluster, Condition, Data, KnownNodes, LeaseId, Replicated, Revision, Txn};
 use aidb::{ErrorKind, Options, Result, WriteBatch};
-use aidb_sim::{FaultConfig, SimEnv, SimNode};
+use aidb_sim::runtime::disk::delay_syncs;
+use aidb_sim::{FaultConfig, SimNode, Simulated};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,15 +15,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Disks and addresses for nodes that a single thread controls. The first three are the initial members.
 struct TestCluster {
-    env: SimEnv,
-    disks: Vec<SimEnv>,
+    env: Env,
+    disks: Vec<Env>,
     addresses: Vec<String>,
 }
 
 impl TestCluster {
     fn cluster(&self, node: usize) -> Cluster {
         let pause = |_: &mut Data, _: &[u8]| {
-            SimEnv::default().sleep(4 * SECOND);
+            Env::default().sleep(4 * SECOND);
             Ok(Vec::new())
         };
         Cluster::new(&self.addresses[node], &self.addresses[..3]).log_bytes(1 << 20).command("pause", pause)
@@ -51,7 +52,7 @@ fn with_cluster(body: fn(&TestCluster) -> Result<()>) {
     };
     let test = aidb_sim::test(0..1).faults(|_| FaultConfig::default()).shrink_runs(0);
     test.nodes(4).run(note, move |disks, addresses| {
-        body(&TestCluster { env: SimEnv::default(), disks: disks.to_vec(), addresses: addresses.take() })
+        body(&TestCluster { env: Env::default(), disks: disks.to_vec(), addresses: addresses.take() })
     });
 }
 
@@ -91,7 +92,7 @@ fn puts_that_have_waited_through_an_outage_keep_their_keys() {
             fixture.env.spawn_local("service", move || {
                 while !is_over.get() {
                     if calls.put_with_ttl(format!("service/{service}"), "up", 4 * SECOND).wait().is_ok() {
-                        SimEnv::default().sleep(SECOND * 3 / 2);
+                        Env::default().sleep(SECOND * 3 / 2);
                     }
                 }
             })
@@ -338,7 +339,7 @@ fn a_waiter_on_a_hung_disk_is_skipped_and_a_holder_there_is_not() {
         let waiter = fixture.env.spawn_local("waiter", move || noted.set(waiting.wait().unwrap().token()));
         nodes[2].put("queued", "")?;
 
-        fixture.env.delay_syncs(3, 10 * SECOND, 10 * SECOND);
+        delay_syncs(3, 10 * SECOND, 10 * SECOND);
         holder.unlock()?;
         let next = nodes[1].to_async().with_timeout(7 * SECOND).lock("lock", SECOND).wait()?.token();
         waiter.join();
@@ -466,7 +467,7 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         assert_eq!(db.get_versioned([0; 400])?.unwrap().lease, Some(id));
 
         db.backup("/backup")?;
-        let backup = aidb::Engine::open_read_only_in(node.env(), "/backup", Options::default())?;
+        let backup = aidb::DB::open_read_only_in(node.env(), "/backup", Options::default())?;
         assert_eq!(backup.iter().count(), 200);
 
         let mut watch = db.watch([0], db.snapshot()?.revision());
@@ -479,7 +480,7 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         assert_eq!(kind(db.grant(SECOND / 100)), ErrorKind::InvalidArgument);
 
         node.env().sleep(2 * SECOND);
-        let backup = aidb::Engine::open_read_only_in(node.env(), "/backup", Options::default())?;
+        let backup = aidb::DB::open_read_only_in(node.env(), "/backup", Options::default())?;
         assert_eq!(backup.iter().count(), 3, "nobody renews a lease in a backup");
         db.close()
     });
@@ -571,7 +572,7 @@ fn queries_that_have_timed_out_keep_their_permits() {
         let db = open_alone(node, |cluster| {
             cluster.command_timeout(SECOND).query("other", |_, _| Ok(Vec::new())).query("report", move |_, _| {
                 if counted.fetch_add(1, Ordering::Relaxed) < 16 {
-                    SimEnv::default().sleep(5 * SECOND);
+                    Env::default().sleep(5 * SECOND);
                 }
                 Ok(Vec::new())
             })

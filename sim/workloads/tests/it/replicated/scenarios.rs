@@ -5,7 +5,7 @@ use super::{Map, open_map};
 use aidb::env::{Env, Mutex};
 use aidb::replicated::{ChangeKind, Cluster, Data, Replicated, Revision};
 use aidb::{Error, ErrorKind, Options, Result, WriteBatch};
-use aidb_sim::{FaultConfig, SimEnv, SimNode};
+use aidb_sim::{FaultConfig, SimNode, Simulated};
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn scenario_on<K: Default + 'static>(
 /// Terminates the process without closing the database.
 fn kill(node: &SimNode, db: Map) -> Result<()> {
     node.env().spawn_local("holder", move || {
-        SimEnv::default().sleep(1000 * SECOND);
+        Env::default().sleep(1000 * SECOND);
         drop(db);
     });
     Err(Error::not_found("killed"))
@@ -43,7 +43,7 @@ pub(super) fn kind<T: std::fmt::Debug>(result: Result<T>) -> ErrorKind {
 /// A command that sleeps for `key[0]` tenths of a second.
 fn slow(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
     data.put(key, "")?;
-    SimEnv::default().sleep(SECOND / 10 * key[0].into());
+    Env::default().sleep(SECOND / 10 * key[0].into());
     Ok(Vec::new())
 }
 
@@ -54,7 +54,7 @@ fn cluster_with_audit(node: &SimNode, delay: Duration) -> (Cluster, Arc<OnceLock
     let outcome_slot = failed.clone();
     let audit = move |data: &mut Data, _: &[u8]| {
         data.put("audited", "")?;
-        SimEnv::default().sleep(delay);
+        Env::default().sleep(delay);
         outcome_slot
             .set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())])
             .expect("the command runs only once");
@@ -63,7 +63,7 @@ fn cluster_with_audit(node: &SimNode, delay: Duration) -> (Cluster, Arc<OnceLock
     (Cluster::over(node.net()).command("audit", audit), failed)
 }
 
-fn noise(env: &SimEnv, bytes: usize) -> Vec<u8> {
+fn noise(env: &Env, bytes: usize) -> Vec<u8> {
     let seed = env.bits();
     (0..bytes as u64 / 8).flat_map(|index| aidb_sim::roll(seed, "", index).to_le_bytes()).collect()
 }
@@ -135,7 +135,7 @@ fn the_reads_of_a_deposed_command_fail() {
 #[test]
 fn a_panic_fails_only_its_call() {
     scenario(1, |node, _: &()| {
-        let lock = Mutex::<SimEnv, ()>::new(());
+        let lock = Mutex::<()>::new(());
         let cluster =
             Cluster::over(node.net()).query("look", |_, _| panic!("refused")).command("pay", move |data, _| {
                 let _held = lock.lock();
@@ -254,7 +254,7 @@ fn replies_are_not_kept_and_queries_write_nothing() {
             db.close()?;
         }
 
-        let engine = aidb::lsm::Engine::open_read_only_in(node.env(), "/db/node", Options::default())?;
+        let engine = aidb::lsm::DB::open_read_only_in(node.env(), "/db/node", Options::default())?;
         assert_eq!(engine.iter().filter(|entry| entry.as_ref().unwrap().value.len() > 1000).count(), 1);
         Ok(())
     });
@@ -446,7 +446,7 @@ fn point_deletes_free_a_full_disk_after_a_restart() {
 
 #[test]
 fn writes_right_after_a_range_delete_do_not_keep_the_disk_full() {
-    use aidb::env::{Disk, DiskFile, OpenMode};
+    use aidb::env::OpenMode;
     scenario_on(Some(4 << 20), 1, |node, _: &()| {
         let env = node.env();
         let value = noise(&node.env(), 100_000);

@@ -40,7 +40,7 @@ use super::super::format::{GREETED_BYTES, Start, Status, put_text, take_text};
 use crate::raft::GroupId;
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
 use aidb_engine::base::health::{HealthState, NodeHealth};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of proofs in a HELLO.

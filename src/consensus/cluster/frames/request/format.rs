@@ -27,7 +27,7 @@
 
 use ::bytes::Bytes;
 use aidb_engine::base::coding::{Decoder, put_u32, put_u64};
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
 /// The request type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -193,10 +193,7 @@ fn adding_a_node_rebalances_replicas_and_leaders() {
     let mut world = World::new(3, 0);
     assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes start out balanced");
     world.play(Event::Join);
-    assert!(
-        (0..knobs::CONCURRENT_CHANGES_MAX.get(&CurrentEnv)).all(|_| world.step()) && !world.step(),
-        "a few groups at a time"
-    );
+    assert!((0..knobs::CONCURRENT_CHANGES_MAX.get()).all(|_| world.step()) && !world.step(), "a few groups at a time");
     world.finish();
     world.check();
     assert_eq!([1, 2, 3, 4].map(|node| world.replicas_on(node)), [24; 4]);

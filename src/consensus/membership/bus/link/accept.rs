@@ -19,11 +19,10 @@ use crate::membership::bus::frame::{HELLO_TIME, read_frame, read_hello, write_fr
 use crate::membership::bus::request::{read_request, serve_requests};
 use crate::membership::bus::transport::{Wire, broken};
 use crate::membership::bus::versions::{UNSUPPORTED_PEER, VERSION_MIN};
-use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
-use aidb_engine::env::NodeId;
+use aidb_env::NodeId;
 
-impl<P: Platform> Links<P> {
+impl Links {
     /// Receives a peer's messages until the connection breaks or a message is malformed. `from` and `local` are the
     /// connection's remote and local addresses.
     pub(super) async fn run_incoming(
@@ -48,7 +47,7 @@ impl<P: Platform> Links<P> {
     ) -> io::Result<()> {
         let (reader, mut writer) = split(wire);
         let mut reader = BufReader::with_capacity(64 << 10, reader);
-        let peer_handshake = read_hello::<P>(&mut reader).await?;
+        let peer_handshake = read_hello(&mut reader).await?;
         let greeting = peer_handshake.greeting;
         let is_trusted = self.trusts(&peer_handshake);
 
@@ -72,7 +71,7 @@ impl<P: Platform> Links<P> {
         if greeting.purpose == Purpose::Request
             && let Some(why) = if is_supported { too_old } else { Some(UNSUPPORTED_PEER.to_owned()) }
         {
-            read_request::<P>(&mut reader).await?;
+            read_request(&mut reader).await?;
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why.clone()).encode()).await?;
             writer.flush().await?;
             return Err(broken(why));
@@ -81,7 +80,7 @@ impl<P: Platform> Links<P> {
         if greeting.purpose == Purpose::Request
             && let Some(owner) = self.owner()
         {
-            return serve_requests::<P>(
+            return serve_requests(
                 &owner,
                 || is_trusted.then(|| self.caller(&peer_handshake)),
                 &mut reader,
@@ -130,14 +129,14 @@ impl<P: Platform> Links<P> {
             }
 
             let (status, gossip) = self.own.lock().clone();
-            let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
+            let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
             let start = Start(self.renewed.load(Ordering::Relaxed));
             Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
             self.own_vitals.lock().put(&mut body);
             write_frame(writer, FrameKind::Status, &body).await?;
             writer.flush().await?;
             // Send again when the state changes or the interval elapses, whichever comes first.
-            let _ = timeout::<P, _>(KEEPALIVE_INTERVAL, changed).await;
+            let _ = timeout(KEEPALIVE_INTERVAL, changed).await;
         }
     }
 
@@ -149,7 +148,7 @@ impl<P: Platform> Links<P> {
         mut writer: WriteHalf<Wire>,
     ) -> io::Result<()> {
         let mut body = Vec::new();
-        let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let kind = timeout(HELLO_TIME, read_frame(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
         let client = match PassedClient::decode(&body) {
             Some(client) if kind == FrameKind::Client => client,
             _ => return Err(broken("unrecognized proxied client frame")),
@@ -174,7 +173,7 @@ impl<P: Platform> Links<P> {
         let mut body = Vec::new();
         let mut reassembler = Reassembler::default();
         loop {
-            let kind = reassembler.read::<P>(reader, &mut body).await?;
+            let kind = reassembler.read(reader, &mut body).await?;
             let is_understood = match kind {
                 _ if !self.may_talk() => false,
                 FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {

@@ -42,7 +42,7 @@ use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::logging;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv, read_file};
+use aidb_env::{Env, read_file};
 use bytes::Bytes;
 use credentials::{Access, ConfigSources};
 use failure::{Failure, Refusal};
@@ -88,7 +88,7 @@ impl S3ArchiveStorage {
     /// Fails if a field is out of range, a key pair is incomplete, the profile is missing, or a thread cannot be
     /// started.
     pub fn new(config: S3Config) -> Result<S3ArchiveStorage> {
-        let read = |path: &std::path::Path| read_file(StdEnv.disk(), path);
+        let read = |path: &std::path::Path| read_file(Env::current().disk(), path);
         let variable = |name: &str| std::env::var(name).ok();
         S3ArchiveStorage::with_sources(config, &ConfigSources { variable: &variable, read: &read })
     }

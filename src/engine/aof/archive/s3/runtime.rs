@@ -4,7 +4,7 @@
 //! the runtime. So calls work on any thread, including threads of another runtime, which they block.
 
 use crate::base::{Error, Result};
-use crate::env::{EnvCondvar, Mutex, StdCondvar, StdEnv};
+use aidb_env::{Condvar, Mutex};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -32,8 +32,7 @@ impl Runtime {
     /// Spawns `task` and returns a handle that can be waited on synchronously.
     pub(super) fn start_task<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Pending<T> {
         let runtime = self.0.as_ref().expect("the runtime is only taken on drop");
-        let pending =
-            Pending(Arc::new(Slot { state: Mutex::<StdEnv, _>::new(State::Running), ended: StdCondvar::default() }));
+        let pending = Pending(Arc::new(Slot { state: Mutex::new(State::Running), ended: Condvar::default() }));
         let slot = pending.0.clone();
         let task = runtime.spawn(task);
         runtime.spawn(async move {
@@ -59,8 +58,8 @@ impl Drop for Runtime {
 pub(super) struct Pending<T>(Arc<Slot<T>>);
 
 struct Slot<T> {
-    state: Mutex<StdEnv, State<T>>,
-    ended: StdCondvar,
+    state: Mutex<State<T>>,
+    ended: Condvar,
 }
 
 enum State<T> {

@@ -13,7 +13,6 @@ use crate::base::key::{SeqNum, ValueKind};
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::log::{Append, FrameKind, Log, Lsn};
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Durability;
@@ -27,15 +26,16 @@ use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::{RECORD_HEADER_BYTES, record_header};
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 
 /// The WAL thread is woken at least this many times per segment.
 const LOG_WAKES_PER_SEGMENT: u64 = 16;
 
 /// State that only the leader accesses.
-pub(in crate::lsm) struct Leader<E: Env> {
-    pub(in crate::lsm) memtables: LeaderMemtables<E>,
+pub(in crate::lsm) struct Leader {
+    pub(in crate::lsm) memtables: LeaderMemtables,
     last_seq: SeqNum,
     recent: RecentCommits,
     throttle: WriteThrottle,
@@ -48,29 +48,28 @@ pub(in crate::lsm) struct Leader<E: Env> {
 }
 
 /// A group that has been appended to the WAL.
-pub(super) struct LoggedGroup<E: Env> {
+pub(super) struct LoggedGroup {
     /// The last sequence number before the group.
     pub(super) before: SeqNum,
     /// The end of the group's WAL record.
     pub(super) lsn: Lsn,
     /// The pipeline ticket, or `None` if the group is already visible.
-    pub(super) ticket: Option<Ticket<E>>,
+    pub(super) ticket: Option<Ticket>,
 }
 
-impl<E: Env> Leader<E> {
+impl Leader {
     /// Creates the leader state, resuming after `last_seq` at the end of `log`. Unless `is_settled` is set, the first
     /// commit records the last ingest's outcome in the MANIFEST.
     pub(in crate::lsm) fn new(
-        env: &E,
-        trees: &SortedMap<u32, TreeState<E>>,
-        log: &Log<E>,
+        trees: &SortedMap<u32, TreeState>,
+        log: &Log,
         last_seq: SeqNum,
         is_settled: bool,
-    ) -> Leader<E> {
+    ) -> Leader {
         Leader {
             memtables: LeaderMemtables::new(trees),
             last_seq,
-            recent: RecentCommits::new(last_seq, knobs::RECENT_BYTES_MAX.get(env)),
+            recent: RecentCommits::new(last_seq, knobs::RECENT_BYTES_MAX.get()),
             throttle: WriteThrottle::default(),
             log_woken_at: log.end(),
             is_settled,
@@ -84,29 +83,29 @@ impl<E: Env> Leader<E> {
     }
 
     /// Switches `keyspace` to a new memtable, stalling until there is room for another immutable one.
-    pub(in crate::lsm) fn switch_memtable(&mut self, core: &Core<E>, keyspace: u32) -> Result<()> {
+    pub(in crate::lsm) fn switch_memtable(&mut self, core: &Core, keyspace: u32) -> Result<()> {
         self.memtables.switch(core, keyspace, self.last_seq)
     }
 
     /// Switches the non-empty memtables in `keyspaces`, skipping any that would stall.
-    pub(in crate::lsm) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32]) {
+    pub(in crate::lsm) fn switch_without_waiting(&mut self, core: &Core, keyspaces: &[u32]) {
         self.memtables.switch_without_waiting(core, keyspaces, self.last_seq);
     }
 
     /// Switches the largest memtables if the active ones exceed their share of the memory budget. Never waits.
-    pub(in crate::lsm) fn shrink_to_budget(&mut self, core: &Core<E>) {
+    pub(in crate::lsm) fn shrink_to_budget(&mut self, core: &Core) {
         self.memtables.shrink_to_budget(core, self.last_seq);
     }
 
     /// Measures the memtables, and switches them if they are too large for the disk. Never waits for a flush.
-    pub(in crate::lsm) fn check_sizes(&mut self, core: &Core<E>) {
+    pub(in crate::lsm) fn check_sizes(&mut self, core: &Core) {
         self.memtables.check_sizes(core, self.last_seq);
     }
 
     /// Records that an ingest ending at `seq` is in the WAL but not yet in the MANIFEST.
-    pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
+    pub(in crate::lsm) fn begin_ingest(&mut self, seq: SeqNum) {
         self.is_settled = false;
-        planted!(env, "ingest_sequence_reused" => return);
+        planted!("ingest_sequence_reused" => return);
         self.last_seq = seq;
         self.recent.forget(seq);
     }
@@ -121,7 +120,7 @@ impl<E: Env> Leader<E> {
     ///
     /// # Errors
     /// Fails if the disk is still too full to write the edit.
-    pub(in crate::lsm) fn resolve_last_ingest(&mut self, core: &Core<E>) -> Result<()> {
+    pub(in crate::lsm) fn resolve_last_ingest(&mut self, core: &Core) -> Result<()> {
         if !self.is_settled {
             let edit = VersionEdit { settled: Some(self.last_seq), ..VersionEdit::default() };
             core.commit_edit(&mut core.manifest.lock(), &edit, |_| {})?;
@@ -137,14 +136,14 @@ impl<E: Env> Leader<E> {
     #[inline(never)]
     pub(super) fn lead_group(
         &mut self,
-        core: &Core<E>,
-        leader_commit: &PendingCommit<E>,
+        core: &Core,
+        leader_commit: &PendingCommit,
         is_contended: bool,
-    ) -> (CommitGroup<E>, Result<LoggedGroup<E>>) {
+    ) -> (CommitGroup, Result<LoggedGroup>) {
         if is_contended || !core.pipeline.is_empty() {
-            self.contended_groups = knobs::CONTENDED_GROUPS.get(&core.env);
+            self.contended_groups = knobs::CONTENDED_GROUPS.get();
         } else {
-            knobs::CONTENDED_GROUPS.record(&core.env, self.contended_groups == 1);
+            knobs::CONTENDED_GROUPS.record(self.contended_groups == 1);
             self.contended_groups = self.contended_groups.saturating_sub(1);
         }
 
@@ -173,7 +172,7 @@ impl<E: Env> Leader<E> {
     }
 
     /// Validates the leader's commit, and records any new merge operators in the MANIFEST.
-    fn admit_leader(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> Result<()> {
+    fn admit_leader(&self, core: &Core, leader_commit: &PendingCommit) -> Result<()> {
         let validated = match &leader_commit.check {
             Some(check) => check.revalidate(core, &self.recent),
             None => Ok(()),
@@ -186,7 +185,7 @@ impl<E: Env> Leader<E> {
     }
 
     /// Records the merge operator in the MANIFEST for each keyspace that gets its first merge from `batch`.
-    fn record_operators(&self, core: &Core<E>, batch: &WriteBatch) -> Result<()> {
+    fn record_operators(&self, core: &Core, batch: &WriteBatch) -> Result<()> {
         for tree in self.memtables.merged_trees(batch) {
             if tree.merged_by().is_some() {
                 continue;
@@ -204,7 +203,7 @@ impl<E: Env> Leader<E> {
     }
 
     /// Applies write throttling, and switches memtables that are full or pin too much of the WAL.
-    fn make_room(&mut self, core: &Core<E>, bytes: usize) -> Result<()> {
+    fn make_room(&mut self, core: &Core, bytes: usize) -> Result<()> {
         core.check_running()?;
         assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "an oversized batch was admitted");
 
@@ -217,7 +216,7 @@ impl<E: Env> Leader<E> {
     }
 
     /// Returns true if `batch` may be inserted into a full memtable after switching it failed with `error`.
-    fn may_overfill(&self, core: &Core<E>, batch: &Batch, error: &Error) -> bool {
+    fn may_overfill(&self, core: &Core, batch: &Batch, error: &Error) -> bool {
         // The batch is already in the caller's own log, so rejecting it would only delay it.
         let is_logged_by_caller = !core.options.wal && error.is_transient();
         let joins_memtable = !matches!(batch, Batch::Large(_));
@@ -229,7 +228,7 @@ impl<E: Env> Leader<E> {
 
     /// Dequeues the batches to commit along with `leader_commit`. Stops at a batch that is invalid, needs a MANIFEST
     /// edit or is large. That batch's writer will lead a later group.
-    fn gather(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> CommitGroup<E> {
+    fn gather(&self, core: &Core, leader_commit: &PendingCommit) -> CommitGroup {
         let mut group = CommitGroup::new();
         if !matches!(leader_commit.batch, Batch::Small(_)) {
             return group;
@@ -239,7 +238,7 @@ impl<E: Env> Leader<E> {
         let mut queue = core.queue.lock();
         while let Some(batch) = queue.first_small_batch() {
             bytes = bytes.saturating_add(batch.bytes());
-            if knobs::GROUP_BYTES_MAX.is_exceeded(&core.env, bytes) || self.memtables.check(batch).is_err() {
+            if knobs::GROUP_BYTES_MAX.is_exceeded(bytes) || self.memtables.check(batch).is_err() {
                 break;
             }
 
@@ -254,7 +253,7 @@ impl<E: Env> Leader<E> {
 
     /// Validates each follower's commit against those ahead of it. Any that fail are removed from `group`, and their
     /// writers receive the error.
-    fn admit_group(&self, core: &Core<E>, leader_commit: &PendingCommit<E>, group: &mut CommitGroup<E>) {
+    fn admit_group(&self, core: &Core, leader_commit: &PendingCommit, group: &mut CommitGroup) {
         let mut admitted = 0;
         while let Some(commit) = group.get(admitted) {
             let validated = match &commit.check {
@@ -271,8 +270,8 @@ impl<E: Env> Leader<E> {
     /// Runs `check` against all commits so far, and against the `earlier` batches of its group.
     fn validate<'b>(
         &self,
-        core: &Core<E>,
-        check: &Validation<E>,
+        core: &Core,
+        check: &Validation,
         earlier: impl Iterator<Item = &'b WriteBatch>,
     ) -> Result<()> {
         check.revalidate(core, &self.recent)?;
@@ -280,12 +279,7 @@ impl<E: Env> Leader<E> {
     }
 
     /// Appends a group to the log. Then inserts and publishes it, or adds it to the pipeline.
-    fn commit_group(
-        &mut self,
-        core: &Core<E>,
-        leader_commit: &PendingCommit<E>,
-        group: &CommitGroup<E>,
-    ) -> Result<LoggedGroup<E>> {
+    fn commit_group(&mut self, core: &Core, leader_commit: &PendingCommit, group: &CommitGroup) -> Result<LoggedGroup> {
         debug_assert!(matches!(leader_commit.batch, Batch::Small(_)) || group.is_empty(), "a large batch has no group");
         let batches = || group.batches_after(leader_commit);
         let operations = || batches().flat_map(WriteBatch::iter);
@@ -299,11 +293,11 @@ impl<E: Env> Leader<E> {
         }
         self.resolve_last_ingest(core)?;
 
-        let is_plain = |commit: &PendingCommit<E>| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
+        let is_plain = |commit: &PendingCommit| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
         let may_pipeline = self.contended_groups > 0 && group.commits_after(leader_commit).all(is_plain);
         let ticket = if may_pipeline { self.memtables.ticket(operations(), last) } else { None };
         if ticket.is_none() {
-            core.pipeline.drain(&core.env);
+            core.pipeline.drain();
             // A pipelined writer may have panicked and left its group partly inserted.
             core.check_running()?;
             // Overlap the memtable cache misses with the WAL write.
@@ -315,7 +309,7 @@ impl<E: Env> Leader<E> {
             core.pending_syncs.register(before, end);
         }
         self.wake_log_thread(core, end);
-        planted!(core.env, "visible_before_batch_complete" => core.visible.store(last.0, Ordering::Release));
+        planted!("visible_before_batch_complete" => core.visible.store(last.0, Ordering::Release));
 
         let position = CommitPosition { lsn: begin, seq: before };
         if let Some(ticket) = &ticket {
@@ -350,24 +344,23 @@ impl<E: Env> Leader<E> {
 
         // Enter the pipeline last, because a panic after this point would leave the group there forever.
         if let Some(ticket) = &ticket {
-            let inserting_followers = batches().skip(1).filter(|batch| follower_inserts(&core.env, batch)).count();
+            let inserting_followers = batches().skip(1).filter(|batch| follower_inserts(batch)).count();
             core.pipeline.enter(ticket, 1 + inserting_followers);
         }
         Ok(LoggedGroup { before, lsn: end, ticket })
     }
 
     /// Wakes the WAL thread if the log, which now ends at `end`, has grown enough since the last wakeup.
-    fn wake_log_thread(&mut self, core: &Core<E>, end: Lsn) {
-        let step_bytes =
-            knobs::LOG_WAKE_BYTES.get(&core.env).min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
-        if knobs::LOG_WAKE_BYTES.record(&core.env, end.0 - self.log_woken_at.0 >= step_bytes) {
+    fn wake_log_thread(&mut self, core: &Core, end: Lsn) {
+        let step_bytes = knobs::LOG_WAKE_BYTES.get().min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
+        if knobs::LOG_WAKE_BYTES.record(end.0 - self.log_woken_at.0 >= step_bytes) {
             self.log_woken_at = end;
             core.log_thread.note_growth(core);
         }
     }
 
     /// Updates the write throttle, memory accounting and statistics for a group.
-    fn record_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
+    fn record_group(&mut self, core: &Core, batches: u64, operations: u64, bytes: u64) {
         let rate = core.stall.rate(|| self.memtables.highest_fill());
         self.throttle.note(bytes, rate);
         self.memtables.note_written(core, operations, bytes);
@@ -377,19 +370,19 @@ impl<E: Env> Leader<E> {
         core.counters.write_operations.add_exclusive(operations);
         core.counters.write_bytes.add_exclusive(bytes);
         if batches > 1 {
-            core.env.reached("lsm.commit_group");
+            hooks::reached("lsm.commit_group");
         }
     }
 }
 
 /// Appends one record for `leader_commit` and `group`, and returns its start and end. If the WAL is disabled, both are
 /// the current end of the log.
-fn append_record<E: Env>(
-    core: &Core<E>,
+fn append_record(
+    core: &Core,
     first: SeqNum,
     operations: u64,
-    leader_commit: &PendingCommit<E>,
-    group: &CommitGroup<E>,
+    leader_commit: &PendingCommit,
+    group: &CommitGroup,
 ) -> Result<(Lsn, Lsn)> {
     if !core.options.wal {
         let (end, _) = core.log.position();

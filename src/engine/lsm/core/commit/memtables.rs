@@ -12,7 +12,6 @@ use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
-use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::config::budget::Budget;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::KeyspaceOptions;
@@ -23,7 +22,8 @@ use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::memtable::{AnyMemtable, DeleteRun, PREFETCHED_TOGETHER_MAX, SortedBatch};
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState, provisional_options};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{MutexGuard, hooks};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ const OPERATION_BYTES: u64 = 48;
 const CHECKS_PER_BUDGET: u64 = 128;
 
 /// The active memtables of all keyspaces.
-pub(in crate::lsm) struct LeaderMemtables<E: Env> {
-    by_keyspace: SortedMap<u32, LeaderMemtable<E>>,
+pub(in crate::lsm) struct LeaderMemtables {
+    by_keyspace: SortedMap<u32, LeaderMemtable>,
     /// Keyspaces whose memtable must be switched.
     full: Vec<u32>,
     /// Approximate memory consumed by commits since the last check.
@@ -46,8 +46,8 @@ pub(in crate::lsm) struct LeaderMemtables<E: Env> {
 }
 
 /// The leader's handle to a keyspace's active memtable.
-pub(in crate::lsm) struct LeaderMemtable<E: Env> {
-    tree: Arc<Tree<E>>,
+pub(in crate::lsm) struct LeaderMemtable {
+    tree: Arc<Tree>,
     memtable: ActiveMemtable,
     /// The size at which the memtable is full.
     bytes_max: usize,
@@ -55,13 +55,13 @@ pub(in crate::lsm) struct LeaderMemtable<E: Env> {
     overrides: Option<KeyspaceOptions>,
 }
 
-impl<E: Env> LeaderMemtable<E> {
-    pub(in crate::lsm) fn new(state: &TreeState<E>) -> LeaderMemtable<E> {
+impl LeaderMemtable {
+    pub(in crate::lsm) fn new(state: &TreeState) -> LeaderMemtable {
         let bytes_max = state.tree.options().memtable_bytes;
         LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max, overrides: None }
     }
 
-    fn configure(&mut self, core: &Core<E>, overrides: Option<KeyspaceOptions>) {
+    fn configure(&mut self, core: &Core, overrides: Option<KeyspaceOptions>) {
         let mut options = match &overrides {
             Some(overrides) => core.options_with(overrides),
             None => provisional_options(&self.tree.name, core.options_with(&KeyspaceOptions::default())),
@@ -85,7 +85,7 @@ impl<E: Env> LeaderMemtable<E> {
 
     /// Inserts an operation, and returns whether the memtable has to be switched after this group.
     #[inline(always)]
-    fn insert(&self, core: &Core<E>, seq: SeqNum, operation: Operation<'_>) -> bool {
+    fn insert(&self, core: &Core, seq: SeqNum, operation: Operation<'_>) -> bool {
         self.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
         if self.tree.dead.is_watched() {
             self.tree.dead.remove_key(operation.key, operation.kind);
@@ -98,24 +98,19 @@ impl<E: Env> LeaderMemtable<E> {
 }
 
 /// Managing keyspaces and their options.
-impl<E: Env> LeaderMemtables<E> {
-    pub(super) fn new(trees: &SortedMap<u32, TreeState<E>>) -> LeaderMemtables<E> {
+impl LeaderMemtables {
+    pub(super) fn new(trees: &SortedMap<u32, TreeState>) -> LeaderMemtables {
         let by_keyspace = trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
         LeaderMemtables { by_keyspace, full: Vec::new(), unchecked_bytes: 0 }
     }
 
     /// Registers a new keyspace's memtable.
-    pub(in crate::lsm) fn add(&mut self, active: LeaderMemtable<E>) {
+    pub(in crate::lsm) fn add(&mut self, active: LeaderMemtable) {
         self.by_keyspace.insert(active.tree.id, active);
     }
 
     /// Like [`add`](Self::add), with the options that were supplied for the keyspace `replaced`.
-    pub(in crate::lsm) fn add_in_place_of(
-        &mut self,
-        core: &Core<E>,
-        mut active: LeaderMemtable<E>,
-        replaced: Option<u32>,
-    ) {
+    pub(in crate::lsm) fn add_in_place_of(&mut self, core: &Core, mut active: LeaderMemtable, replaced: Option<u32>) {
         active.configure(core, replaced.and_then(|keyspace| self.overrides(keyspace)).cloned());
         self.add(active);
     }
@@ -126,7 +121,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Sets the options for `keyspace`. Existing data is not affected.
-    pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
+    pub(in crate::lsm) fn configure(&mut self, core: &Core, keyspace: u32, overrides: KeyspaceOptions) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         active.configure(core, Some(overrides));
     }
@@ -137,7 +132,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Recomputes every keyspace's options after the memory budget has changed.
-    pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) {
+    pub(in crate::lsm) fn apply_budget(&mut self, core: &Core) {
         for active in self.by_keyspace.values_mut() {
             active.configure(core, active.overrides.clone());
         }
@@ -194,20 +189,16 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Returns the keyspaces that `batch` writes merge operands to.
-    pub(super) fn merged_trees<'a>(&'a self, batch: &'a WriteBatch) -> impl Iterator<Item = &'a Arc<Tree<E>>> {
+    pub(super) fn merged_trees<'a>(&'a self, batch: &'a WriteBatch) -> impl Iterator<Item = &'a Arc<Tree>> {
         batch.merged().iter().filter_map(|keyspace| self.by_keyspace.get(keyspace)).map(|active| &active.tree)
     }
 }
 
 /// Inserting a commit group.
-impl<E: Env> LeaderMemtables<E> {
+impl LeaderMemtables {
     /// Creates a pipeline ticket for a group ending at `last`. Returns `None` if the leader must insert the group
     /// itself.
-    pub(super) fn ticket<'a>(
-        &self,
-        operations: impl Iterator<Item = Operation<'a>>,
-        last: SeqNum,
-    ) -> Option<Ticket<E>> {
+    pub(super) fn ticket<'a>(&self, operations: impl Iterator<Item = Operation<'a>>, last: SeqNum) -> Option<Ticket> {
         let mut ticket = Ticket::new(last);
         for operation in operations {
             if operation.kind == ValueKind::RangeDelete {
@@ -221,7 +212,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Prepares the memtables for a pipelined group that is `bytes` long and starts at `position`.
-    pub(super) fn announce(&mut self, ticket: &Ticket<E>, position: CommitPosition, bytes: usize) {
+    pub(super) fn announce(&mut self, ticket: &Ticket, position: CommitPosition, bytes: usize) {
         // If the group spans several keyspaces, its size only counts once it has been inserted.
         let spans_keyspaces = ticket.keyspaces().nth(1).is_some();
         let incoming_bytes = if spans_keyspaces { 0 } else { bytes };
@@ -248,7 +239,7 @@ impl<E: Env> LeaderMemtables<E> {
     /// Inserts `count` operations logged at `position`, and returns the last sequence number used.
     pub(super) fn insert_all<'a>(
         &mut self,
-        core: &Core<E>,
+        core: &Core,
         position: CommitPosition,
         count: u64,
         operations: impl Iterator<Item = Operation<'a>> + Clone,
@@ -256,7 +247,7 @@ impl<E: Env> LeaderMemtables<E> {
         let LeaderMemtables { by_keyspace, full, .. } = self;
         let last = SeqNum(position.seq.0 + count);
         let mut seq = position.seq;
-        let mut current: Option<(u32, &LeaderMemtable<E>)> = None;
+        let mut current: Option<(u32, &LeaderMemtable)> = None;
         let mut lookahead = operations.clone();
 
         for (index, operation) in operations.enumerate() {
@@ -282,13 +273,13 @@ impl<E: Env> LeaderMemtables<E> {
             if active.insert(core, seq, operation) && full.last() != Some(&keyspace) {
                 full.push(keyspace);
             }
-            core.env.yield_point();
+            hooks::yield_point();
         }
         seq
     }
 
     /// Like [`insert_all`](Self::insert_all), but attaches the point deletes as a whole if the memtable accepts them.
-    pub(super) fn attach_deletes(&mut self, core: &Core<E>, position: CommitPosition, run: &Arc<DeleteRun>) -> SeqNum {
+    pub(super) fn attach_deletes(&mut self, core: &Core, position: CommitPosition, run: &Arc<DeleteRun>) -> SeqNum {
         let count = run.batch().len() as u64;
         let active = &self.by_keyspace[&run.keyspace()];
         let runs = active.memtable.entries.delete_runs();
@@ -303,7 +294,7 @@ impl<E: Env> LeaderMemtables<E> {
 
         let mut must_switch = runs.is_full() || active.is_full();
         for (seq, operation) in run.others(position.seq) {
-            core.env.yield_point();
+            hooks::yield_point();
             must_switch |= active.insert(core, seq, operation);
         }
         if must_switch {
@@ -316,15 +307,15 @@ impl<E: Env> LeaderMemtables<E> {
     /// used.
     pub(super) fn install_sorted_batch(
         &mut self,
-        core: &Core<E>,
+        core: &Core,
         position: CommitPosition,
         sorted: &Arc<SortedBatch>,
     ) -> SeqNum {
-        core.env.reached("lsm.large_batch");
+        hooks::reached("lsm.large_batch");
         sorted.number(position.seq);
         let keyspace = sorted.keyspace();
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader checked the batch");
-        let memtable = ActiveMemtable::of(AnyMemtable::of_batch::<E>(Arc::clone(sorted)));
+        let memtable = ActiveMemtable::of(AnyMemtable::of_batch(Arc::clone(sorted)));
         memtable.begin_at(position);
 
         // The batch could write into any skip range, so drop them all.
@@ -345,7 +336,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Counts a group towards the next memory and disk space check.
-    pub(super) fn note_written(&mut self, core: &Core<E>, operations: u64, bytes: u64) {
+    pub(super) fn note_written(&mut self, core: &Core, operations: u64, bytes: u64) {
         self.unchecked_bytes += bytes + operations * OPERATION_BYTES;
         if core.gauge.limit().is_some() {
             // The application decides on the next write before that check runs.
@@ -355,7 +346,7 @@ impl<E: Env> LeaderMemtables<E> {
 }
 
 /// Switching memtables. `last_seq` is the sequence number of the last commit.
-impl<E: Env> LeaderMemtables<E> {
+impl LeaderMemtables {
     /// Schedules a memtable switch in `keyspace` before the next group.
     pub(super) fn mark_full(&mut self, keyspace: u32) {
         self.full.push(keyspace);
@@ -363,25 +354,25 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Periodically checks for memtables that are too large for the memory budget or the free disk space.
     #[inline]
-    pub(super) fn check_memory_and_disk(&mut self, core: &Core<E>, last_seq: SeqNum) {
-        let check_bytes = knobs::CHECK_BYTES.get(&core.env);
+    pub(super) fn check_memory_and_disk(&mut self, core: &Core, last_seq: SeqNum) {
+        let check_bytes = knobs::CHECK_BYTES.get();
         let check_bytes = core.budget().map_or(check_bytes, |budget| check_bytes.min(budget.bytes / CHECKS_PER_BUDGET));
         let check_bytes = core.gauge.limit().map_or(check_bytes, |limit| check_bytes.min(limit.check_bytes()));
-        if knobs::CHECK_BYTES.record(&core.env, self.unchecked_bytes >= check_bytes) {
+        if knobs::CHECK_BYTES.record(self.unchecked_bytes >= check_bytes) {
             self.unchecked_bytes = 0;
             self.check_sizes(core, last_seq);
         }
     }
 
     #[cold]
-    pub(super) fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
+    pub(super) fn check_sizes(&mut self, core: &Core, last_seq: SeqNum) {
         let sizes = self.by_keyspace.iter().map(|(keyspace, active)| (active.bytes() as u64, *keyspace));
         let sizes: Vec<(u64, u32)> = sizes.collect();
         let active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         core.memory.set_active_memtable_bytes(active_bytes);
 
         if core.measure_disk_space().wants_flush_of(active_bytes) {
-            core.pipeline.drain(&core.env);
+            core.pipeline.drain();
             let keyspaces: Vec<u32> = sizes.iter().map(|(_, keyspace)| *keyspace).collect();
             // Do not wait here, because deletes must succeed even while flushes are failing.
             self.switch_without_waiting(core, &keyspaces, last_seq);
@@ -398,7 +389,7 @@ impl<E: Env> LeaderMemtables<E> {
     /// Switches the largest memtables if the active ones exceed their share of the budget. Never waits.
     ///
     /// This ignores the share for full memtables, because the memory is already in use and only a flush frees it.
-    pub(super) fn shrink_to_budget(&mut self, core: &Core<E>, last_seq: SeqNum) {
+    pub(super) fn shrink_to_budget(&mut self, core: &Core, last_seq: SeqNum) {
         let size = |keyspace| (self.by_keyspace[&keyspace].bytes() as u64, keyspace);
         let sizes = self.with_entries(0..=u32::MAX).map(size).collect();
 
@@ -413,16 +404,16 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Switches the memtables marked as full, along with any that pin too much of the WAL.
-    pub(super) fn switch_full(&mut self, core: &Core<E>, last_seq: SeqNum) -> Result<()> {
+    pub(super) fn switch_full(&mut self, core: &Core, last_seq: SeqNum) -> Result<()> {
         if self.full.is_empty() {
             return Ok(());
         }
-        core.pipeline.drain(&core.env);
+        core.pipeline.drain();
 
         let lagging = laggards(core, self.iter());
         for keyspace in lagging {
             if !self.full.contains(&keyspace) {
-                core.env.reached("lsm.flush_for_log");
+                hooks::reached("lsm.flush_for_log");
                 self.full.push(keyspace);
             }
         }
@@ -438,7 +429,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Switches `keyspace` to a new memtable, stalling until there is room for another immutable one.
-    pub(super) fn switch(&mut self, core: &Core<E>, keyspace: u32, last_seq: SeqNum) -> Result<()> {
+    pub(super) fn switch(&mut self, core: &Core, keyspace: u32, last_seq: SeqNum) -> Result<()> {
         let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
 
         let mut state = core.state.lock();
@@ -451,13 +442,13 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Switches the non-empty memtables in `keyspaces`, skipping any that would stall.
-    pub(super) fn switch_without_waiting(&mut self, core: &Core<E>, keyspaces: &[u32], last_seq: SeqNum) {
+    pub(super) fn switch_without_waiting(&mut self, core: &Core, keyspaces: &[u32], last_seq: SeqNum) {
         let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
         for &keyspace in keyspaces {
             let has_entries = self.has_entries(keyspace);
             let state = core.state.lock();
             if has_entries && may_switch(core, &state, keyspace) {
-                core.env.reached("lsm.flush_for_space");
+                hooks::reached("lsm.flush_for_space");
                 self.rotate(core, keyspace, end, state);
             }
         }
@@ -465,9 +456,9 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Freezes the keyspace's non-empty memtable at `end`, queues it for flushing, and installs a new one.
     #[inline(never)]
-    fn rotate(&mut self, core: &Core<E>, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, E, State<E>>) {
+    fn rotate(&mut self, core: &Core, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, State>) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        let empty = ActiveMemtable::new(&core.env, active.bytes_max);
+        let empty = ActiveMemtable::new(active.bytes_max);
         empty.entries.use_pool(&core.chunks);
         let full = std::mem::replace(&mut active.memtable, empty.clone());
 
@@ -491,8 +482,8 @@ impl<E: Env> LeaderMemtables<E> {
 
 /// Returns the keyspaces to flush, largest first, to bring the active memtables within their budget. `sizes` holds
 /// `(bytes, keyspace)` pairs.
-fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
-    planted!(core.env, "memory_share_for_each_keyspace" => return Vec::new());
+fn over_budget(core: &Core, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
+    planted!("memory_share_for_each_keyspace" => return Vec::new());
     let share_bytes = core.budget().map_or(u64::MAX, Budget::active_memtable_bytes);
     let mut active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
     if active_bytes < share_bytes {
@@ -514,6 +505,6 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
 
 /// Returns true if `keyspace` has room for another immutable memtable. The limit is waived if flushing would free space
 /// on a full disk.
-fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
+fn may_switch(core: &Core, state: &State, keyspace: u32) -> bool {
     core.has_room(state, keyspace) || core.space.must_flush_for_space(state, keyspace)
 }

@@ -5,8 +5,6 @@
 
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::Table;
@@ -15,14 +13,14 @@ use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 
 /// Looks up base value expiry times in a version's tables.
-pub(in crate::lsm) struct BaseExpiryLookup<'a, E: Env> {
-    version: &'a Version<E>,
+pub(in crate::lsm) struct BaseExpiryLookup<'a> {
+    version: &'a Version,
     /// The latest expiry time in any table.
     latest_expiry: u64,
 }
 
-impl<'a, E: Env> BaseExpiryLookup<'a, E> {
-    pub(in crate::lsm) fn new(version: &'a Version<E>) -> BaseExpiryLookup<'a, E> {
+impl<'a> BaseExpiryLookup<'a> {
+    pub(in crate::lsm) fn new(version: &'a Version) -> BaseExpiryLookup<'a> {
         let latest_expiry = version.tables().map(|(_, table)| table.last_expiry()).max().unwrap_or(0);
         BaseExpiryLookup { version, latest_expiry }
     }
@@ -32,7 +30,7 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
         match run {
             [.., oldest]
                 if oldest.expires_with_base(self.latest_expiry)
-                    && knobs::EXPIRY_LOOKUP_OPERANDS_MIN.is_reached(&CurrentEnv, run.len()) =>
+                    && knobs::EXPIRY_LOOKUP_OPERANDS_MIN.is_reached(run.len()) =>
             {
                 // On error, leave the operands unmerged, which is always safe.
                 self.find(key, oldest.seq).unwrap_or(Expiry::until(self.latest_expiry))
@@ -56,7 +54,7 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
 
 /// Returns the sequence number and expiry of the newest entry for `key` in `table` that is older than `seq` and is not
 /// a merge operand.
-fn base_in<E: Env>(table: &Arc<Table<E>>, key: &[u8], seq: SeqNum) -> Result<Option<(SeqNum, Expiry)>> {
+fn base_in(table: &Arc<Table>, key: &[u8], seq: SeqNum) -> Result<Option<(SeqNum, Expiry)>> {
     let mut iter = table.iter(true);
     iter.seek(key, Tag::seek(SeqNum(seq.0.saturating_sub(1))))?;
     while iter.valid() && iter.key() == key && iter.tag().kind().is_merge() {

@@ -14,7 +14,6 @@ use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use super::slices::SlicePicker;
 use super::{RunningCompactions, steps};
-use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::config::knobs;
 use crate::lsm::core::background::{IDLE, RetryBackoff};
 use crate::lsm::core::state::{Core, State};
@@ -22,7 +21,8 @@ use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::versions::read_debt::Balance;
 use crate::lsm::versions::tree::{Tree, TreeState};
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{MutexGuard, hooks};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,11 +35,11 @@ const PINNED_POLL: Duration = Duration::from_millis(1);
 const JOB_POLL: Duration = Duration::from_millis(20);
 
 /// A keyspace and its tables.
-type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
+type Candidate = (Arc<Tree>, Arc<Version>);
 
 /// The state of one compaction thread.
-pub(in crate::lsm) struct Compactor<'a, E: Env> {
-    core: &'a Core<E>,
+pub(in crate::lsm) struct Compactor<'a> {
+    core: &'a Core,
     backoff: RetryBackoff,
     /// Whether the last sleep timed out without any new commits.
     is_idle: bool,
@@ -49,8 +49,8 @@ pub(in crate::lsm) struct Compactor<'a, E: Env> {
     timeout: Option<Duration>,
 }
 
-impl<'a, E: Env> Compactor<'a, E> {
-    pub(in crate::lsm) fn new(core: &'a Core<E>) -> Compactor<'a, E> {
+impl<'a> Compactor<'a> {
+    pub(in crate::lsm) fn new(core: &'a Core) -> Compactor<'a> {
         Compactor { core, backoff: RetryBackoff::FIRST, is_idle: false, idle_time: Duration::ZERO, timeout: None }
     }
 
@@ -81,7 +81,7 @@ impl<'a, E: Env> Compactor<'a, E> {
                     drop(compaction);
                     drop(state);
 
-                    core.env.reached("lsm.compaction_failed");
+                    hooks::reached("lsm.compaction_failed");
                     let state = core.background_failed(&error);
                     core.progress.notify_all();
                     self.backoff.sleep(core, state, |state| state.compaction_error.is_none());
@@ -91,7 +91,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     }
 
     /// Waits for a compaction to become due and reserves its inputs. Returns `None` if the thread should exit.
-    fn next_compaction(&mut self) -> Option<Compaction<E>> {
+    fn next_compaction(&mut self) -> Option<Compaction> {
         let core = self.core;
         self.is_idle = false;
         self.idle_time = Duration::ZERO;
@@ -99,7 +99,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         let mut polls = 0;
         let mut state = core.state.lock();
         while !core.stopping() {
-            if !knobs::PINNED_POLLS_MAX.is_reached(&core.env, polls) && self.has_pinned_inputs(&state) {
+            if !knobs::PINNED_POLLS_MAX.is_reached(polls) && self.has_pinned_inputs(&state) {
                 if self.has_other_jobs(&state) {
                     core.work.wait_for(&mut state, JOB_POLL);
                 } else {
@@ -126,22 +126,22 @@ impl<'a, E: Env> Compactor<'a, E> {
 
     /// Returns whether the inputs of earlier compactions still take up the space that the next one needs under a disk
     /// limit. Files that are in use do not count while a snapshot is open, because it may hold them for hours.
-    fn has_pinned_inputs(&self, state: &State<E>) -> bool {
+    fn has_pinned_inputs(&self, state: &State) -> bool {
         let Some(limit) = self.core.gauge.limit() else { return false };
         let held_bytes = if self.core.snapshots.len() == 0 { state.obsolete_bytes() } else { 0 };
-        let bytes_max = knobs::PINNED_BYTES_MAX.lower(&self.core.env, limit.obsolete_bytes());
-        knobs::PINNED_BYTES_MAX.record(&self.core.env, held_bytes + self.core.footprint.deleting_bytes() > bytes_max)
+        let bytes_max = knobs::PINNED_BYTES_MAX.lower(limit.obsolete_bytes());
+        knobs::PINNED_BYTES_MAX.record(held_bytes + self.core.footprint.deleting_bytes() > bytes_max)
     }
 
     /// Returns whether the engine itself may be holding or deleting obsolete files. Unlike an iterator, such a job is
     /// certain to end, so waiting for it needs no timeout.
-    fn has_other_jobs(&self, state: &State<E>) -> bool {
+    fn has_other_jobs(&self, state: &State) -> bool {
         let is_flushing = state.index.flushes() > 0 && state.flush_error.is_none();
         is_flushing || state.compactions.is_running() || self.core.footprint.deleting_bytes() > 0
     }
 
     /// Sleeps until there may be work, and keeps track of the idle time.
-    fn sleep(&mut self, state: &mut MutexGuard<'_, E, State<E>>) {
+    fn sleep(&mut self, state: &mut MutexGuard<'_, State>) {
         let core = self.core;
         let seq_before = core.visible();
         let has_timed_out = match self.timeout {
@@ -162,21 +162,19 @@ impl<'a, E: Env> Compactor<'a, E> {
     }
 
     /// Picks the next compaction, and sets `timeout` to when it is worth checking again.
-    fn pick(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
+    fn pick(&mut self, state: &mut State) -> Option<Compaction> {
         let core = self.core;
         self.timeout = Some(IDLE);
         // Read this before `oldest`, so that we still check again if a snapshot is dropped in between.
         let has_snapshots = self.is_idle && core.snapshots.len() > 0;
         let oldest = core.oldest_reader();
         let candidates = self.candidates(state);
-        let trees: Vec<_> =
-            candidates.iter().map(|(tree, version)| PickerInput::new(&core.env, tree, version)).collect();
+        let trees: Vec<_> = candidates.iter().map(|(tree, version)| PickerInput::new(tree, version)).collect();
 
         let busy = state.compactions.running();
-        planted!(core.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
+        planted!("compactions_share_inputs" => let busy = &RunningCompactions::default());
         let room = core.room();
-        let fit =
-            |picked: Option<Compaction<E>>, busy: &RunningCompactions<E>| steps::fit(&core.env, picked?, busy, room);
+        let fit = |picked: Option<Compaction>, busy: &RunningCompactions| steps::fit(picked?, busy, room);
 
         let mut sliced = Vec::new();
         let mut unsliced = Vec::new();
@@ -202,10 +200,10 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
 
         if self.is_idle {
-            let is_long_idle = knobs::LONG_IDLE.is_reached(&self.core.env, self.idle_time);
+            let is_long_idle = knobs::LONG_IDLE.is_reached(self.idle_time);
             let due = fit(pick_idle(is_long_idle), busy);
             if due.is_some() {
-                core.env.reached("lsm.compaction_idle");
+                hooks::reached("lsm.compaction_idle");
             }
 
             self.timeout = self.time_to_expiry(&trees);
@@ -213,11 +211,11 @@ impl<'a, E: Env> Compactor<'a, E> {
                 return due;
             }
             if !is_long_idle && pick_idle(true).is_some() {
-                self.timeout = Some(self.capped_timeout(knobs::LONG_IDLE.get(&self.core.env)));
+                self.timeout = Some(self.capped_timeout(knobs::LONG_IDLE.get()));
             }
             if has_snapshots {
                 // Dropping a snapshot takes no lock and wakes nobody, so poll for it with a backoff.
-                let backoff = (self.idle_time / 8).clamp(IDLE, knobs::LONG_IDLE.get(&self.core.env));
+                let backoff = (self.idle_time / 8).clamp(IDLE, knobs::LONG_IDLE.get());
                 self.timeout = Some(self.capped_timeout(backoff));
             }
         }
@@ -227,9 +225,9 @@ impl<'a, E: Env> Compactor<'a, E> {
     }
 
     /// Returns the keyspaces that may need compacting, except corrupt ones.
-    fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
-        let is_healthy = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
-        let candidate = |keyspace: &TreeState<E>| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
+    fn candidates(&self, state: &State) -> Vec<Candidate> {
+        let is_healthy = |keyspace: &&TreeState| keyspace.damage.is_none();
+        let candidate = |keyspace: &TreeState| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
         // The index knows neither the idle rules nor those for slices.
         if self.is_idle || self.core.gauge.limit().is_some() {
             state.trees.values().filter(is_healthy).map(candidate).collect()
@@ -240,7 +238,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     }
 
     /// Picks an unpartitioned table to rewrite if pinned indexes use too much of the memory budget.
-    fn pick_for_memory(&self, state: &State<E>) -> Option<Compaction<E>> {
+    fn pick_for_memory(&self, state: &State) -> Option<Compaction> {
         let core = self.core;
         if !core.memory.wants_rewrite(core, state.index.sizes) {
             return None;
@@ -248,14 +246,12 @@ impl<'a, E: Env> Compactor<'a, E> {
 
         let busy = state.compactions.running();
         let mut healthy = state.trees.values().filter(|keyspace| keyspace.damage.is_none());
-        healthy.find_map(|keyspace| {
-            picker::pick_for_memory(&PickerInput::new(&core.env, &keyspace.tree, &keyspace.version), busy)
-        })
+        healthy.find_map(|keyspace| picker::pick_for_memory(&PickerInput::new(&keyspace.tree, &keyspace.version), busy))
     }
 
     /// Picks a read-triggered compaction. If none is due yet, shortens the timeout to when the debt threshold next
     /// drops.
-    fn pick_for_readers(&mut self, state: &mut State<E>, oldest: ReadPoint) -> Option<Compaction<E>> {
+    fn pick_for_readers(&mut self, state: &mut State, oldest: ReadPoint) -> Option<Compaction> {
         let core = self.core;
         let State { trees, index, compactions, .. } = state;
 
@@ -267,7 +263,7 @@ impl<'a, E: Env> Compactor<'a, E> {
                 Balance::CheaperIn(delay) => self.timeout = Some(self.capped_timeout(delay).max(IDLE)),
                 Balance::Due if due.is_some() => {}
                 Balance::Due => {
-                    let tree = PickerInput::new(&core.env, &keyspace.tree, &keyspace.version);
+                    let tree = PickerInput::new(&keyspace.tree, &keyspace.version);
                     due = match SlicePicker::new(&tree, compactions.running(), oldest, core.room()) {
                         Some(slices) => slices.pick_for_readers(),
                         None => picker::pick_for_readers(&tree, compactions.running()),
@@ -278,13 +274,13 @@ impl<'a, E: Env> Compactor<'a, E> {
         });
 
         if due.is_some() {
-            core.env.reached("lsm.compaction_reads");
+            hooks::reached("lsm.compaction_reads");
         }
         due
     }
 
     /// Returns how long to sleep until more values in `trees` expire, or `None` if none will.
-    fn time_to_expiry(&self, trees: &[PickerInput<'_, E>]) -> Option<Duration> {
+    fn time_to_expiry(&self, trees: &[PickerInput<'_>]) -> Option<Duration> {
         let clock = &self.core.clock;
         let now = clock.now(&self.core.env).saturating_sub(clock.leap());
         if !clock.is_used() {

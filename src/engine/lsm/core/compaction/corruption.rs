@@ -16,30 +16,24 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, successor};
 use crate::lsm::data::table::{LOST_RANGES, LostRange, Survey, Table};
 use crate::lsm::versions::version::LevelIterator;
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 const REMEDY_COMPATIBLE: &str = "compaction is stopped, because compatible-with rules out the format that goes around \
     a corrupt block: remove that setting, or discard the affected keys";
 
 /// The surveys of some corrupt tables.
-pub(in crate::lsm) struct Surveys<E: Env>(Vec<Arc<Survey<E>>>);
+#[derive(Default)]
+pub(in crate::lsm) struct Surveys(Vec<Arc<Survey>>);
 
-impl<E: Env> Default for Surveys<E> {
-    fn default() -> Self {
-        Surveys(Vec::new())
-    }
-}
-
-impl<E: Env> Surveys<E> {
+impl Surveys {
     /// Surveys `table`. Fails if that has been done, since the table then keeps failing in new places.
-    pub(in crate::lsm) fn add(&mut self, core: &Core<E>, table: &Arc<Table<E>>) -> Result<()> {
+    pub(in crate::lsm) fn add(&mut self, core: &Core, table: &Arc<Table>) -> Result<()> {
         if self.of(table).is_some() {
             return Err(table.unreliable_reads());
         }
@@ -47,17 +41,17 @@ impl<E: Env> Surveys<E> {
         Ok(())
     }
 
-    fn of(&self, table: &Arc<Table<E>>) -> Option<&Arc<Survey<E>>> {
+    fn of(&self, table: &Arc<Table>) -> Option<&Arc<Survey>> {
         self.0.iter().find(|survey| Arc::ptr_eq(&survey.table, table))
     }
 
     /// Returns the ranges that `table` records as lost, and those of its corrupt blocks.
-    pub(in crate::lsm) fn lost_in<'a>(&'a self, table: &'a Arc<Table<E>>) -> impl Iterator<Item = &'a LostRange> {
+    pub(in crate::lsm) fn lost_in<'a>(&'a self, table: &'a Arc<Table>) -> impl Iterator<Item = &'a LostRange> {
         table.lost().iter().chain(self.of(table).map_or(&[][..], |survey| &survey.lost))
     }
 
     /// Returns forward cursors that together yield the readable entries of a sorted run.
-    pub(in crate::lsm) fn cursors(&self, run: &[Arc<Table<E>>]) -> Vec<Box<dyn InternalIterator>> {
+    pub(in crate::lsm) fn cursors(&self, run: &[Arc<Table>]) -> Vec<Box<dyn InternalIterator>> {
         let surveyed = run.iter().filter_map(|table| self.of(table)).map(Survey::iter);
         let intact: Vec<_> = run.iter().filter(|table| self.of(table).is_none()).cloned().collect();
         let intact: Option<Box<dyn InternalIterator>> = match &intact[..] {
@@ -83,11 +77,7 @@ pub(super) struct Losses {
 
 impl Losses {
     /// Opens the inputs of `compaction`. Fails with their corruption if the job may not go around it.
-    pub(super) fn merge_inputs<E: Env>(
-        core: &Core<E>,
-        compaction: &Compaction<E>,
-        surveys: &Surveys<E>,
-    ) -> Result<MergedInputs> {
+    pub(super) fn merge_inputs(core: &Core, compaction: &Compaction, surveys: &Surveys) -> Result<MergedInputs> {
         let runs = runs_by_age(compaction);
         let mut losses = Losses::default();
         let mut children = Vec::new();
@@ -112,7 +102,7 @@ impl Losses {
                 losses.by_run.push(ranges);
             }
         }
-        planted!(core.env, "lost_range_keeps_older_values" => losses.run_of_child.fill(0));
+        planted!("lost_range_keeps_older_values" => losses.run_of_child.fill(0));
         Ok((MergingIterator::new(children), losses))
     }
 
@@ -139,7 +129,7 @@ impl Losses {
 }
 
 /// Returns the sorted runs among the inputs, newest first.
-fn runs_by_age<E: Env>(compaction: &Compaction<E>) -> Vec<&[Arc<Table<E>>]> {
+fn runs_by_age(compaction: &Compaction) -> Vec<&[Arc<Table>]> {
     let mut runs = Vec::new();
     for (level, tables) in &compaction.inputs {
         runs.extend(tables.chunks(if *level == 0 { 1 } else { usize::MAX }).map(|run| (*level, run)));
@@ -149,9 +139,9 @@ fn runs_by_age<E: Env>(compaction: &Compaction<E>) -> Vec<&[Arc<Table<E>>]> {
 }
 
 /// Returns the parts of `lost` that some reader can still reach. `newer` are the input runs above it.
-fn undeleted_parts<E: Env>(
-    compaction: &Compaction<E>,
-    newer: &[&[Arc<Table<E>>]],
+fn undeleted_parts(
+    compaction: &Compaction,
+    newer: &[&[Arc<Table>]],
     lost: &LostRange,
     oldest: SeqNum,
 ) -> Vec<LostRange> {
@@ -189,7 +179,7 @@ fn undeleted_parts<E: Env>(
 }
 
 /// Enables the format of lost ranges, or returns `corruption` if the table has to stay as it is.
-fn allow_lost_ranges<E: Env>(core: &Core<E>, corruption: Error) -> Result<()> {
+fn allow_lost_ranges(core: &Core, corruption: Error) -> Result<()> {
     // A resync drops the corrupt table by its number, and relies on it holding no newer data.
     if core.cache.damage().has_copies() {
         return Err(corruption);

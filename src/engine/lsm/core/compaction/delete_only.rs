@@ -13,15 +13,13 @@ use super::RunningCompactions;
 use super::picker::{PickerInput, in_place};
 use super::plan::{Compaction, Work};
 use crate::base::concat_map::ConcatMap;
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::versions::version::{Version, overlapping};
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// A table is rewritten once this percentage of it is range-deleted.
@@ -30,12 +28,8 @@ const REWRITE_PERCENT: u64 = 50;
 const PRIORITY_PERCENT: u64 = 95;
 
 /// Picks tables to drop, all from the same level. `oldest` is the oldest reader's read point.
-pub(super) fn pick<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    oldest: ReadPoint,
-) -> Option<Compaction<E>> {
-    let is_free = |table: &Arc<Table<E>>| !busy.has(table.info().file_no);
+pub(super) fn pick(keyspace: &PickerInput<'_>, busy: &RunningCompactions, oldest: ReadPoint) -> Option<Compaction> {
+    let is_free = |table: &Arc<Table>| !busy.has(table.info().file_no);
     let expired_tables = |level: &usize| {
         let tables = keyspace.version.levels()[*level].iter();
         let expired_tables = tables.filter(|table| is_free(table) && is_expired(keyspace, *level, table, oldest));
@@ -47,11 +41,11 @@ pub(super) fn pick<E: Env>(
     Some(keyspace.compaction(vec![(level, tables)], level, Work::Drop).because(CompactionReason::Spent))
 }
 
-fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
+fn is_expired(keyspace: &PickerInput<'_>, level: usize, table: &Arc<Table>, oldest: ReadPoint) -> bool {
     let Some(expiries) = table.expiries() else { return false };
     let info = table.info();
     let mut below = level + 1..keyspace.version.levels().len();
-    let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
+    let is_older = |other: &Arc<Table>| other.info().seq_max < info.seq_max && other.info().meets(info);
 
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
     let has_expired = keyspace.tree.merged_by().is_none()
@@ -59,35 +53,35 @@ fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<T
         && expiries.last <= oldest.time
         && info.seq_max <= oldest.seq
         && expiries.count + info.tombstones == info.entries;
-    planted!(keyspace.env, "expired_table_hides_nothing" => return has_expired);
+    planted!("expired_table_hides_nothing" => return has_expired);
     has_expired
         && below.all(|level| keyspace.version.overlapping(level, info.low(), info.high()).is_empty())
         && (level > 0 || !keyspace.version.levels()[0].iter().any(is_older))
 }
 
 /// Returns each sorted run with its level, newest first.
-pub(super) fn runs_by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>>])> {
+pub(super) fn runs_by_age(version: &Version) -> Vec<(usize, &[Arc<Table>])> {
     let runs = version.runs().iter().map(|run| (0, &run[..]));
     let below = version.levels().iter().enumerate().skip(1);
     runs.chain(below.map(|(level, tables)| (level, &tables[..]))).filter(|(_, tables)| !tables.is_empty()).collect()
 }
 
 /// Returns tables from one level that are entirely covered by range tombstones in a newer run.
-fn covered<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+fn covered(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
-) -> Option<(usize, Vec<Arc<Table<E>>>)> {
+) -> Option<(usize, Vec<Arc<Table>>)> {
     under_ranges(keyspace, busy, |above, lower| is_covered(above, lower, busy, oldest))
 }
 
 /// Picks a table that is mostly covered by range tombstones in a newer run, to be rewritten in place without the
 /// deleted entries.
-pub(super) fn pick_mostly_covered<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+pub(super) fn pick_mostly_covered(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let covered =
         |percent| under_ranges(keyspace, busy, |above, lower| covered_percent(above, lower, oldest) >= percent);
     let mostly = covered(REWRITE_PERCENT)?;
@@ -96,19 +90,19 @@ pub(super) fn pick_mostly_covered<E: Env>(
 }
 
 /// Returns the tables from one run that overlap range tombstones in a newer run and satisfy `predicate`.
-fn under_ranges<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    predicate: impl Fn(&[Arc<Table<E>>], &Arc<Table<E>>) -> bool,
-) -> Option<(usize, Vec<Arc<Table<E>>>)> {
+fn under_ranges(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
+    predicate: impl Fn(&[Arc<Table>], &Arc<Table>) -> bool,
+) -> Option<(usize, Vec<Arc<Table>>)> {
     if !keyspace.version.has_ranges() {
         return None;
     }
-    let is_free = |table: &&Arc<Table<E>>| !busy.has(table.info().file_no);
+    let is_free = |table: &&Arc<Table>| !busy.has(table.info().file_no);
     let runs_by_age = runs_by_age(keyspace.version);
     runs_by_age.iter().enumerate().find_map(|(at, (_, above))| {
         runs_by_age[at + 1..].iter().find_map(|(level, below)| {
-            let mut tables: Vec<Arc<Table<E>>> = Vec::new();
+            let mut tables: Vec<Arc<Table>> = Vec::new();
             for ranges in above.iter().filter(is_free).filter_map(|table| table.info().ranges.as_ref()) {
                 let lower = overlapping(below, &ranges.begin, Edge::of_end(&ranges.end)).iter();
                 let new = lower.filter(is_free).filter(|lower| predicate(above, lower));
@@ -121,13 +115,13 @@ fn under_ranges<E: Env>(
 }
 
 /// Returns the percentage of `table` in blocks that the range tombstones in `above` cover completely.
-fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> u64 {
+fn covered_percent(above: &[Arc<Table>], table: &Arc<Table>, oldest: ReadPoint) -> u64 {
     let info = table.info();
     let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|upper| upper.ranges());
     let covered: u64 = sets
         .concat_map(|set| {
             let ranges = set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).enumerate();
-            ranges.take_while(|(at, _)| !knobs::COVERED_RANGES_MAX.is_reached(&CurrentEnv, *at))
+            ranges.take_while(|(at, _)| !knobs::COVERED_RANGES_MAX.is_reached(*at))
         })
         .map(|(_, (begin, end))| table.bytes_between(begin, end))
         .sum();
@@ -135,12 +129,7 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
 }
 
 /// Returns true if the range tombstones in the sorted run `above` cover all of `table`.
-fn is_covered<E: Env>(
-    above: &[Arc<Table<E>>],
-    table: &Arc<Table<E>>,
-    busy: &RunningCompactions<E>,
-    oldest: ReadPoint,
-) -> bool {
+fn is_covered(above: &[Arc<Table>], table: &Arc<Table>, busy: &RunningCompactions, oldest: ReadPoint) -> bool {
     let info = table.info();
     let mut from = info.low();
     for upper in overlapping(above, info.low(), info.high()) {

@@ -18,8 +18,6 @@ use super::RunningCompactions;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use crate::base::sort::SharedSort;
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::{CompactionStyle, Options};
@@ -28,7 +26,7 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// Maximum garbage, as a percentage of the keyspace's size.
@@ -37,20 +35,20 @@ const PERCENT_MAX: u64 = 25;
 const MEMTABLES_ALLOWED: u64 = 4;
 
 /// Estimates the garbage in `version`. `oldest` is the oldest reader's read point.
-pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> u64 {
+pub(in crate::lsm) fn bytes(version: &Version, oldest: ReadPoint) -> u64 {
     let in_tables = version.tables().map(|(_, table)| freed_by(table, oldest)).fold(0, u64::saturating_add);
     // Cap the total, because a table's estimate is not updated when the tables it shadows are dropped.
     in_tables.saturating_add(version.values().sizes().2).min(version.stored_bytes())
 }
 
 /// Returns true if `version` has too little garbage to trigger a compaction, ignoring TTL expiry.
-pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
+pub(super) fn is_negligible(version: &Version) -> bool {
     let hidden = version.tables().map(|(_, table)| table.hidden_bytes());
-    !knobs::GARBAGE_BYTES_MIN.is_exceeded(&CurrentEnv, hidden.fold(version.values().sizes().2, u64::saturating_add))
+    !knobs::GARBAGE_BYTES_MIN.is_exceeded(hidden.fold(version.values().sizes().2, u64::saturating_add))
 }
 
 /// Returns the bytes freed by compacting `table` down to the last level.
-pub(super) fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
+pub(super) fn freed_by(table: &Table, oldest: ReadPoint) -> u64 {
     let info = table.info();
     if info.seq_max > oldest.seq {
         return 0;
@@ -63,17 +61,17 @@ pub(super) fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
 /// Returns the garbage limit for a keyspace of `stored_bytes`.
 pub(in crate::lsm) fn bytes_max(stored_bytes: u64, options: &Options, room: DiskSpace) -> u64 {
     let default_limit = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * options.memtable_bytes as u64);
-    default_limit.min(room.garbage_bytes_max(stored_bytes)).max(knobs::GARBAGE_BYTES_MIN.get(&CurrentEnv))
+    default_limit.min(room.garbage_bytes_max(stored_bytes)).max(knobs::GARBAGE_BYTES_MIN.get())
 }
 
 /// Picks the most profitable compaction if the keyspace is over its garbage limit.
-pub(super) fn pick<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+pub(super) fn pick(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
     room: DiskSpace,
-) -> Option<Compaction<E>> {
-    planted!(keyspace.env, "space_garbage_unbounded" => return None);
+) -> Option<Compaction> {
+    planted!("space_garbage_unbounded" => return None);
     let is_leveled = keyspace.options.compaction_style == CompactionStyle::Leveled;
     let garbage_bytes = if is_leveled { bytes(keyspace.version, oldest) } else { keyspace.version.values().sizes().2 };
     let stored_bytes = keyspace.version.stored_bytes();
@@ -92,14 +90,10 @@ pub(super) fn pick<E: Env>(
 }
 
 /// A compaction and its score, in bytes freed per byte read.
-type Candidate<E> = (f64, Compaction<E>);
+type Candidate = (f64, Compaction);
 
-fn l0_candidate<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    oldest: ReadPoint,
-) -> Option<Candidate<E>> {
-    let freed = |compaction: &Compaction<E>| {
+fn l0_candidate(keyspace: &PickerInput<'_>, busy: &RunningCompactions, oldest: ReadPoint) -> Option<Candidate> {
+    let freed = |compaction: &Compaction| {
         let l0_inputs = compaction.inputs().filter(|(level, _)| *level == 0);
         l0_inputs.map(|(_, table)| freed_by(table, oldest) as f64).sum::<f64>()
     };
@@ -108,14 +102,14 @@ fn l0_candidate<E: Env>(
 }
 
 /// Picks the most profitable table below L0. `percent` is the keyspace's garbage percentage.
-fn level_candidate<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+fn level_candidate(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
     percent: u64,
-) -> Option<Candidate<E>> {
+) -> Option<Candidate> {
     let last = keyspace.version.levels().len() - 1;
-    let mut ranked: Vec<(f64, usize, &Arc<Table<E>>)> = Vec::new();
+    let mut ranked: Vec<(f64, usize, &Arc<Table>)> = Vec::new();
     for (level, table) in keyspace.version.tables().filter(|(level, _)| *level > 0) {
         let freed_bytes = freed_by(table, oldest);
         // Short-lived snapshots leave a little garbage in many tables. Do not rewrite those just because the tables
@@ -137,11 +131,7 @@ pub(super) fn blob_threshold(percent: u64) -> GcThreshold {
 }
 
 /// Picks a table that refers to the blob file with the most garbage. `percent` is the keyspace's garbage percentage.
-pub(super) fn blob_candidate<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    percent: u64,
-) -> Option<Candidate<E>> {
+pub(super) fn blob_candidate(keyspace: &PickerInput<'_>, busy: &RunningCompactions, percent: u64) -> Option<Candidate> {
     let urgency = blob_threshold(percent);
     let worst = *keyspace.version.collectable_blobs(urgency).first()?;
     let compaction = picker::pick_for_blob_garbage(keyspace, busy, urgency)?;

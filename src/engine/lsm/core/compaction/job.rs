@@ -24,7 +24,6 @@ use crate::base::key::SeqNum;
 use crate::base::logging;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::config::budget::Budget;
 use crate::lsm::config::compaction_filter::Filtering;
 use crate::lsm::config::events::CompactionReason;
@@ -40,7 +39,8 @@ use crate::lsm::data::table::{LostRange, Table, TableBuilder, TableInfo};
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::metrics::timings::Timed;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Mono, MutexGuard, hooks, threads};
 use std::sync::Arc;
 
 /// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
@@ -54,20 +54,17 @@ struct CompactionIo {
 }
 
 /// A running compaction.
-pub(super) struct CompactionJob<'a, E: Env> {
-    core: &'a Core<E>,
-    compaction: &'a Compaction<E>,
+pub(super) struct CompactionJob<'a> {
+    core: &'a Core,
+    compaction: &'a Compaction,
     started: Mono,
 }
 
-impl<'a, E: Env> CompactionJob<'a, E> {
+impl<'a> CompactionJob<'a> {
     /// Runs `compaction` and releases its reserved inputs, even if it fails or panics. Returns with the state lock
     /// still held from the release.
     #[inline(never)]
-    pub(super) fn run_reserved(
-        core: &'a Core<E>,
-        compaction: &Compaction<E>,
-    ) -> (MutexGuard<'a, E, State<E>>, Result<()>) {
+    pub(super) fn run_reserved(core: &'a Core, compaction: &Compaction) -> (MutexGuard<'a, State>, Result<()>) {
         let release = || {
             let mut state = core.state.lock();
             state.compactions.release(compaction);
@@ -106,7 +103,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         });
 
         let compacted = self.work();
-        planted!(core.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
+        planted!("event_end_forgotten" => if compaction.work != Work::Rewrite {
             return compacted.map(|_| ());
         });
         core.events.notify(|| {
@@ -132,7 +129,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
                 let moved =
                     compaction.inputs().map(|(_, table)| (compaction.output_level, Arc::clone(table))).collect();
                 if core.install(self.change(moved), |_| {})? {
-                    core.env.reached("lsm.compaction_move");
+                    hooks::reached("lsm.compaction_move");
                     core.counters.compaction_moves.add(1);
                 }
                 Ok(CompactionIo::default())
@@ -140,7 +137,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             Work::Drop => {
                 let dropped: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
                 if core.install(self.change(Vec::new()), |state| state.obsolete.extend(dropped))? {
-                    core.env.reached("lsm.compaction_drop");
+                    hooks::reached("lsm.compaction_drop");
                     core.counters.compaction_drops.add(tables as u64);
                 }
                 Ok(CompactionIo::default())
@@ -149,7 +146,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
     }
 
     /// Returns the change that replaces the inputs with `added`.
-    fn change(&self, added: Vec<(usize, Arc<Table<E>>)>) -> Change<E> {
+    fn change(&self, added: Vec<(usize, Arc<Table>)>) -> Change {
         let compaction = self.compaction;
         let removed = compaction.inputs().map(|(level, table)| (level, table.info().file_no)).collect();
         let tree = Arc::clone(&compaction.tree);
@@ -163,7 +160,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         let mut surveys = Surveys::default();
         // A table with lost ranges is always flagged.
         let is_suspect =
-            |table: &Table<E>| table.lost().is_empty() && table.corruption.get().is_some_and(Error::is_corruption);
+            |table: &Table| table.lost().is_empty() && table.corruption.get().is_some_and(Error::is_corruption);
         for (_, table) in compaction.inputs().filter(|(_, table)| is_suspect(table)) {
             surveys.add(core, table)?;
         }
@@ -208,7 +205,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         let added = finished.into_iter().map(|table| (compaction.output_level, table)).collect();
         let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
 
-        planted!(core.env, "cold_tables_removed_early" => {
+        planted!("cold_tables_removed_early" => {
             for table in obsolete.iter().filter(|table| table.info().is_cold) {
                 let _ = core.env.disk().remove(table.path());
             }
@@ -227,24 +224,24 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         let from_above = above.map(|(_, table)| table.info().file_bytes).sum();
         core.counters.levels[compaction.output_level].rewritten(from_above, read, bytes);
         core.timings.end(&core.env, Timed::Compaction, Some(started));
-        core.env.reached("lsm.compaction");
+        hooks::reached("lsm.compaction");
         if is_cold {
-            core.env.reached("lsm.cold_written");
+            hooks::reached("lsm.cold_written");
         } else if compaction.inputs().any(|(_, table)| table.info().is_cold) {
-            core.env.reached("lsm.cold_left");
+            hooks::reached("lsm.cold_left");
         }
         Ok(CompactionIo { bytes_read: read, bytes_written: bytes })
     }
 }
 
 /// Writes a compaction's output tables.
-struct Outputs<'a, E: Env> {
-    core: &'a Core<E>,
-    compaction: &'a Compaction<E>,
+struct Outputs<'a> {
+    core: &'a Core,
+    compaction: &'a Compaction,
     options: Arc<Options>,
     /// True if the tables go to the cold directory.
     is_cold: bool,
-    builder: Option<TableBuilder<E>>,
+    builder: Option<TableBuilder>,
     /// The first key of the current table.
     first_key: Vec<u8>,
     /// The last key written.
@@ -254,14 +251,14 @@ struct Outputs<'a, E: Env> {
     /// Lost ranges not yet written to an output table.
     lost: Vec<LostRange>,
     /// Writes large values to blob files.
-    values: Separator<'a, E>,
-    finished: Vec<Arc<Table<E>>>,
+    values: Separator<'a>,
+    finished: Vec<Arc<Table>>,
     numbers: Vec<u64>,
     throttle: LimitedWrites,
     /// Number of tables in the next level that end before the last key.
     grandparents_passed: usize,
     /// Estimates how much older data the current table shadows.
-    shadowed: ShadowedBytes<'a, E>,
+    shadowed: ShadowedBytes<'a>,
     /// Target file size for output tables.
     table_bytes: u64,
     /// Builder memory usage at which the current table is finished early.
@@ -270,11 +267,11 @@ struct Outputs<'a, E: Env> {
     cache_bytes_max: u64,
     /// Upcoming tables that force an output boundary: the skipped tables or, for a splitting compaction, the level
     /// below.
-    split_points: &'a [Arc<Table<E>>],
+    split_points: &'a [Arc<Table>],
 }
 
 /// Returns the blob files whose live values `compaction` should relocate.
-fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> SortedSet<u64> {
+fn files_to_collect(core: &Core, compaction: &Compaction, options: &Options) -> SortedSet<u64> {
     let urgency = compaction.urgency.unwrap_or(GcThreshold::Eager { key_id: core.key_id() });
     let default_limit = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
     let room = core.room();
@@ -300,22 +297,22 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
 }
 
 /// Returns whether `compaction` could move any values out of a blob file.
-fn can_relocate<E: Env>(compaction: &Compaction<E>, file_no: u64) -> bool {
+fn can_relocate(compaction: &Compaction, file_no: u64) -> bool {
     compaction.inputs().any(|(_, table)| compaction.version.values().can_relocate(table, file_no))
 }
 
 /// Returns the target size of the output tables.
-fn output_table_bytes<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> u64 {
+fn output_table_bytes(core: &Core, compaction: &Compaction, options: &Options) -> u64 {
     let room = core.room();
     let mut bytes_max = options.table_bytes.min(room.file_bytes_max);
     let mut output_bytes = compaction.input_bytes();
     if compaction.is_sliced
-        && let Some(slice_bytes) = slices::table_bytes(&core.env, options, room)
+        && let Some(slice_bytes) = slices::table_bytes(options, room)
     {
         // The garbage is an estimate, so err towards a larger output.
         let hidden_bytes = compaction.inputs().map(|(_, table)| table.hidden_bytes()).fold(0, u64::saturating_add);
         output_bytes = output_bytes.saturating_sub(hidden_bytes / 8 * 7);
-        knobs::SLICE_BYTES.record(&core.env, output_bytes > slice_bytes);
+        knobs::SLICE_BYTES.record(output_bytes > slice_bytes);
         let replaces_table = compaction.inputs().any(|(level, _)| level == compaction.output_level);
         bytes_max = if replaces_table { slice_bytes } else { slice_bytes.min(bytes_max) };
     }
@@ -328,8 +325,8 @@ fn output_table_bytes<E: Env>(core: &Core<E>, compaction: &Compaction<E>, option
     output_bytes.div_ceil(output_bytes.div_ceil(bytes_max))
 }
 
-impl<'a, E: Env> Outputs<'a, E> {
-    fn new(core: &'a Core<E>, compaction: &'a Compaction<E>) -> Outputs<'a, E> {
+impl<'a> Outputs<'a> {
+    fn new(core: &'a Core, compaction: &'a Compaction) -> Outputs<'a> {
         let first_key = Vec::new();
         let last_key = Vec::new();
         let finished = Vec::new();
@@ -387,9 +384,9 @@ impl<'a, E: Env> Outputs<'a, E> {
         let core = self.core;
         let compaction = self.compaction;
         let readers = core.readers();
-        planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
+        planted!("compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
         let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
-        planted!(core.env, "range_delete_ignores_snapshots" => let readers = match ranges {
+        planted!("range_delete_ignores_snapshots" => let readers = match ranges {
             Some(_) => readers[readers.len() - 1..].to_vec(),
             None => readers,
         });
@@ -402,7 +399,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let merger = compaction.tree.merger();
         let values = Arc::clone(compaction.version.values());
         let below = BaseExpiryLookup::new(&compaction.version);
-        let mut rewrite = Rewrite::new(&core.env, readers, ranges, merger, filtering, values).between(
+        let mut rewrite = Rewrite::new(readers, ranges, merger, filtering, values).between(
             |key, run| below.expiry(key, run),
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
         );
@@ -413,15 +410,15 @@ impl<'a, E: Env> Outputs<'a, E> {
 
         while iter.valid() {
             entries_read += 1;
-            if knobs::ENTRIES_BETWEEN_CHECKS.divides(&core.env, entries_read) {
+            if knobs::ENTRIES_BETWEEN_CHECKS.divides(entries_read) {
                 core.check_running()?;
-                core.env.yield_point();
-                core.env.share_cpu();
+                hooks::yield_point();
+                threads::share_cpu();
             }
 
             let key = iter.key();
             let bottom = || {
-                planted!(core.env, "compaction_drops_tombstone_early" => return true);
+                planted!("compaction_drops_tombstone_early" => return true);
                 compaction.is_bottom_for(key) && !losses.may_hold(key)
             };
             let tag = iter.tag();
@@ -451,7 +448,7 @@ impl<'a, E: Env> Outputs<'a, E> {
     /// Writes an entry. Starts a new table if the key is new and the current table is large enough.
     fn add(&mut self, (key, tag, value): Read<'_>) -> Result<()> {
         let is_new_key = key != self.last_key.as_slice();
-        planted!(self.core.env, "compaction_splits_user_key" => let is_new_key = true);
+        planted!("compaction_splits_user_key" => let is_new_key = true);
         if is_new_key {
             self.cut_before(key)?;
             self.last_key.clear();
@@ -486,17 +483,17 @@ impl<'a, E: Env> Outputs<'a, E> {
         let other_tombstones = compaction.other_range_tombstones();
         let Some(set) = input_tombstones else { return RangeTombstones::joined(other_tombstones.map(|set| &**set)) };
         let is_bottom = |low: &[u8], end: &[u8]| {
-            planted!(self.core.env, "range_tombstone_dropped_early" => return true);
+            planted!("range_tombstone_dropped_early" => return true);
             compaction.is_bottom_between(low, Edge::of_end(end))
         };
         self.fragments = Fragments::kept(&set, readers, is_bottom);
         if self.fragments.is_empty() {
-            self.core.env.reached("lsm.range_tombstone_gone");
+            hooks::reached("lsm.range_tombstone_gone");
         }
         RangeTombstones::joined(other_tombstones.map(|set| &**set).chain([&set]))
     }
 
-    fn builder(&mut self, key: &[u8]) -> Result<&mut TableBuilder<E>> {
+    fn builder(&mut self, key: &[u8]) -> Result<&mut TableBuilder> {
         if self.builder.is_none() {
             let core = self.core;
             let number = core.new_file_number();
@@ -572,16 +569,16 @@ impl<'a, E: Env> Outputs<'a, E> {
         self.grandparents_passed > before
     }
 
-    fn overlaps_too_much(&self, builder: &TableBuilder<E>, key: &[u8]) -> bool {
+    fn overlaps_too_much(&self, builder: &TableBuilder, key: &[u8]) -> bool {
         if self.options.compaction_style == CompactionStyle::Tiered {
             return false;
         }
-        if !knobs::ENTRIES_BETWEEN_OVERLAP_CHECKS.divides(&self.core.env, builder.entries()) {
+        if !knobs::ENTRIES_BETWEEN_OVERLAP_CHECKS.divides(builder.entries()) {
             return false;
         }
-        let max = Compaction::<E>::grandparent_bytes_max(&self.options);
+        let max = Compaction::grandparent_bytes_max(&self.options);
         let overlap_bytes = self.compaction.grandparent_bytes(&self.first_key, Edge::Through(key));
-        knobs::GRANDPARENT_OVERLAP_MAX.record(&self.core.env, overlap_bytes > max)
+        knobs::GRANDPARENT_OVERLAP_MAX.record(overlap_bytes > max)
     }
 
     /// Finishes the current table, adding the range tombstones up to `next`, where the following table starts.
@@ -589,13 +586,13 @@ impl<'a, E: Env> Outputs<'a, E> {
         let Some(mut builder) = self.builder.take() else { return Ok(()) };
         let core = self.core;
         let (before, is_cut) = self.fragments.take_before(next);
-        planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
+        planted!("range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
         self.shadowed.note_ranges(&before);
         builder.add_ranges(before);
         builder.add_lost(LostRange::take_between(&mut self.lost, &[], next.unwrap_or_default()));
         self.shadowed.store_in(&mut builder);
         if is_cut {
-            core.env.reached("lsm.range_tombstone_cut");
+            hooks::reached("lsm.range_tombstone_cut");
         }
 
         let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };

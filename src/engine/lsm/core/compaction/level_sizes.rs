@@ -14,7 +14,6 @@
 //!
 //! Source: RocksDB `level_compaction_dynamic_level_bytes`.
 
-use crate::env::Env;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::table::Table;
 use crate::lsm::versions::version::Version;
@@ -24,7 +23,7 @@ use std::sync::Arc;
 const DRAIN_SCORE: f64 = 1.5;
 
 /// Returns the total file size of `tables`.
-pub(super) fn bytes<E: Env>(tables: &[Arc<Table<E>>]) -> u64 {
+pub(super) fn bytes(tables: &[Arc<Table>]) -> u64 {
     tables.iter().map(|table| table.info().file_bytes).sum()
 }
 
@@ -41,7 +40,7 @@ pub(in crate::lsm) struct LevelSizes {
 }
 
 impl LevelSizes {
-    pub(super) fn of<E: Env>(version: &Version<E>, options: &Options) -> LevelSizes {
+    pub(super) fn of(version: &Version, options: &Options) -> LevelSizes {
         let actual_bytes = version.levels().iter().map(|level| bytes(level)).collect();
         LevelSizes::new(version.levels()[0].len(), actual_bytes, options)
     }

@@ -22,26 +22,26 @@ use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use super::{RunningCompactions, SuspendedBy, steps};
 use crate::base::{Result, report_panic};
-use crate::env::{Env, EnvCondvar};
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// A manual compaction in one keyspace.
-pub(in crate::lsm) struct ManualCompaction<'a, E: Env> {
-    core: &'a Core<E>,
-    tree: &'a Arc<Tree<E>>,
+pub(in crate::lsm) struct ManualCompaction<'a> {
+    core: &'a Core,
+    tree: &'a Arc<Tree>,
 }
 
-impl<'a, E: Env> ManualCompaction<'a, E> {
+impl<'a> ManualCompaction<'a> {
     /// Compacts all current tables of `trees`.
-    pub(in crate::lsm) fn of_all(core: &Core<E>, trees: &[Arc<Tree<E>>]) -> Result<()> {
+    pub(in crate::lsm) fn of_all(core: &Core, trees: &[Arc<Tree>]) -> Result<()> {
         core.suspend_compactions(SuspendedBy::Manual)?;
         ManualCompaction::while_suspended(core, || {
             for tree in trees {
@@ -64,8 +64,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Rewrites the corrupt tables of `tree`, which drops their lost ranges where a range delete covers them.
-    pub(in crate::lsm) fn of_corrupt_tables(core: &Core<E>, tree: &Arc<Tree<E>>) -> Result<()> {
-        let is_corrupt = |table: &Table<E>| table.corruption.get().is_some();
+    pub(in crate::lsm) fn of_corrupt_tables(core: &Core, tree: &Arc<Tree>) -> Result<()> {
+        let is_corrupt = |table: &Table| table.corruption.get().is_some();
         if !tree.current().version.tables().any(|(_, table)| is_corrupt(table)) {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         core.suspend_compactions(SuspendedBy::Manual)?;
         // An output that still has lost ranges is flagged too.
         let first_output = core.next_file.load(Ordering::Relaxed);
-        let pick = |keyspace: &PickerInput<'_, E>| {
+        let pick = |keyspace: &PickerInput<'_>| {
             let mut tables = keyspace.version.tables();
             let (level, table) = tables.find(|(_, table)| table.info().file_no < first_output && is_corrupt(table))?;
             let table = std::slice::from_ref(table);
@@ -92,7 +92,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Runs `compact`, and then resumes the background compactions, which the caller has suspended.
-    fn while_suspended(core: &Core<E>, compact: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn while_suspended(core: &Core, compact: impl FnOnce() -> Result<()>) -> Result<()> {
         let result = report_panic(compact, |_| {
             let _state = core.resume_compactions();
         });
@@ -106,7 +106,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Moves the readable values out of the corrupt blob files of `tree`, and drops obsolete references to the others.
-    pub(in crate::lsm) fn of_corrupt_blobs(core: &Core<E>, tree: &Arc<Tree<E>>) -> Result<()> {
+    pub(in crate::lsm) fn of_corrupt_blobs(core: &Core, tree: &Arc<Tree>) -> Result<()> {
         let version = Arc::clone(&tree.current().version);
         let infos = version.tables().map(|(_, table)| table.info());
         let referring = infos.filter(|info| info.values.iter().any(|used| version.values().is_corrupt(used.file_no)));
@@ -124,7 +124,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             manual.compact_bounds(bounds)?;
         }
 
-        let claim = |keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>| match picker::pick_for_blob_garbage(
+        let claim = |keyspace: &PickerInput<'_>, busy: &RunningCompactions| match picker::pick_for_blob_garbage(
             keyspace,
             &RunningCompactions::default(),
             GcThreshold::Corrupt,
@@ -140,7 +140,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     /// Flushes and compacts the keys of `tree` within `bounds`.
     #[inline(never)]
-    pub(in crate::lsm) fn of_range(core: &Core<E>, tree: &Arc<Tree<E>>, bounds: &Bounds) -> Result<()> {
+    pub(in crate::lsm) fn of_range(core: &Core, tree: &Arc<Tree>, bounds: &Bounds) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
         tree.check_not_dropped()?;
@@ -153,7 +153,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     /// Compacts all current data, table by table. Before each step, calls `keep_going` with the remaining bytes and
     /// stops if it returns false.
-    pub(in crate::lsm) fn in_steps(core: &Core<E>, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+    pub(in crate::lsm) fn in_steps(core: &Core, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
 
@@ -176,11 +176,11 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Runs the remaining steps of `pass`. Returns false if `keep_going` stopped it.
-    fn run_pass(core: &Core<E>, pass: Pass, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<bool> {
+    fn run_pass(core: &Core, pass: Pass, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<bool> {
         let trees: Vec<_> = core.state.lock().trees.values().map(|keyspace| Arc::clone(&keyspace.tree)).collect();
         let mut is_stored = false;
 
-        let remaining_in = |tree: &Arc<Tree<E>>| pass.left_bytes(&tree.current().version);
+        let remaining_in = |tree: &Arc<Tree>| pass.left_bytes(&tree.current().version);
         let mut later_bytes: Vec<u64> = trees.iter().rev().map(remaining_in).collect();
         for tree in &trees {
             later_bytes.pop();
@@ -236,7 +236,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     /// Returns a predicate for the last-level tables that need rewriting because they may hold obsolete entries, are in
     /// the wrong directory, or have an outdated encryption key or prefix filter.
-    fn rewrite_predicate(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
+    fn rewrite_predicate(&self) -> impl Fn(&Table) -> bool + use<'a> {
         let core = self.core;
         let rewrite_all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
         let levels = self.tree.current().version.levels().len();
@@ -250,7 +250,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             let has_old_versions = table.hidden_bytes() > 0 && info.file_no < next_file;
             let lacks_prefixes = prefix_filter.is_some() && table.prefix_filter() != prefix_filter;
             let has_key = info.key_id == core.key_id();
-            planted!(core.env, "encryption_last_level_kept" => let has_key = true);
+            planted!("encryption_last_level_kept" => let has_key = true);
             let is_placed = info.is_cold == is_cold && has_key;
             rewrite_all
                 || has_old_versions
@@ -263,13 +263,13 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Runs the compaction that `pick` returns. Returns false if there is none.
-    fn compact_picked(&self, pick: impl FnOnce(&PickerInput<'_, E>) -> Option<Compaction<E>>) -> Result<bool> {
+    fn compact_picked(&self, pick: impl FnOnce(&PickerInput<'_>) -> Option<Compaction>) -> Result<bool> {
         let ManualCompaction { core, tree } = *self;
         core.check_running()?;
 
         let mut state = core.state.lock();
         let Some(existing) = state.trees.get(&tree.id) else { return Ok(false) };
-        let Some(compaction) = pick(&PickerInput::new(&core.env, tree, &existing.version)) else { return Ok(false) };
+        let Some(compaction) = pick(&PickerInput::new(tree, &existing.version)) else { return Ok(false) };
         let compaction = compaction.because(CompactionReason::Asked);
         state.compactions.reserve(&compaction);
         drop(state);
@@ -292,7 +292,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
                     return Claim::Nothing;
                 }
 
-                planted!(core.env, "range_splits_level_0" => return picker::build(keyspace, level, selected, busy).into());
+                planted!("range_splits_level_0" => return picker::build(keyspace, level, selected, busy).into());
                 // Tables that stay in level 0 must be newer than those that leave it.
                 let selected = if level == 0 { picker::parts_with(keyspace, &selected) } else { selected };
                 picker::build(keyspace, level, selected, busy).into()
@@ -317,7 +317,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(())
     }
 
-    fn next_step(&self, keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
+    fn next_step(&self, keyspace: &PickerInput<'_>, busy: &RunningCompactions, pass: Pass) -> Claim {
         let next = keyspace.version.tables().find(|(level, table)| pass.includes(keyspace.version, *level, table));
         // Keep L0 in check, because on a nearly full disk no other compaction can run and writers would stall.
         let is_l0_crowded = keyspace.version.runs().len()
@@ -337,12 +337,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         };
 
         let room = self.core.room();
-        picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room)).into()
+        picked.and_then(|picked| steps::fit(picked.rewriting(), busy, room)).into()
     }
 
     /// Runs the compaction that `claim` picks, keeping others from starting while it waits for its inputs. Returns
     /// false if there is nothing to compact.
-    fn compact_claimed(&self, claim: impl Fn(&PickerInput<'_, E>, &RunningCompactions<E>) -> Claim<E>) -> Result<bool> {
+    fn compact_claimed(&self, claim: impl Fn(&PickerInput<'_>, &RunningCompactions) -> Claim) -> Result<bool> {
         let ManualCompaction { core, tree } = *self;
         let mut state = core.state.lock();
         while state.compactions.is_suspended() {
@@ -356,7 +356,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
                 break Err(error);
             }
             let Some(existing) = state.trees.get(&tree.id) else { break Ok(None) };
-            match claim(&PickerInput::new(&core.env, tree, &existing.version), state.compactions.running()) {
+            match claim(&PickerInput::new(tree, &existing.version), state.compactions.running()) {
                 Claim::Nothing => break Ok(None),
                 Claim::Ready(compaction) => break Ok(Some(compaction)),
                 Claim::Busy => core.progress.wait(&mut state),
@@ -372,7 +372,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         drop(state);
 
         let Some(compaction) = claimed? else { return Ok(false) };
-        core.env.reached("lsm.compaction_range");
+        hooks::reached("lsm.compaction_range");
 
         // Rewrite instead of moving, to remove hidden entries.
         let compaction = compaction.rewriting().because(CompactionReason::Asked);
@@ -382,22 +382,22 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Like [`Core::check_running`], but for callers that hold the state lock.
-    fn check_running(&self, state: &State<E>) -> Result<()> {
+    fn check_running(&self, state: &State) -> Result<()> {
         self.core.check_open()?;
         state.poisoned.clone().map_or(Ok(()), Err)
     }
 }
 
 /// The result of trying to claim a compaction's inputs.
-enum Claim<E: Env> {
+enum Claim {
     Nothing,
     /// Another compaction is using some of the inputs.
     Busy,
-    Ready(Compaction<E>),
+    Ready(Compaction),
 }
 
-impl<E: Env> From<Option<Compaction<E>>> for Claim<E> {
-    fn from(picked: Option<Compaction<E>>) -> Claim<E> {
+impl From<Option<Compaction>> for Claim {
+    fn from(picked: Option<Compaction>) -> Claim {
         picked.map_or(Claim::Busy, Claim::Ready)
     }
 }

@@ -5,12 +5,12 @@
 //! written or read, the next call starts from the beginning.
 
 use crate::base::key::SeqNum;
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::files::file_names::COMPACTING;
 use crate::lsm::versions::version::Version;
+use aidb_env::{OpenMode, SyncKind, read_file};
 use std::sync::atomic::Ordering;
 
 /// A pass moves the values out of blob files with more than this percentage of garbage.
@@ -30,14 +30,14 @@ pub(super) struct Pass {
 
 impl Pass {
     /// Starts a pass over the commits up to `newest`, which must be flushed. Work done by `previous` is not repeated.
-    pub(super) fn begin<E: Env>(core: &Core<E>, newest: SeqNum, previous: Option<Pass>) -> Pass {
+    pub(super) fn begin(core: &Core, newest: SeqNum, previous: Option<Pass>) -> Pass {
         let file_no = core.next_file.load(Ordering::Relaxed);
         let rewritten_from = previous.map_or(file_no, |previous| previous.rewritten_from);
         Pass { newest, file_no, rewritten_from, key_id: core.key_id() }
     }
 
     /// Returns the interrupted pass, if there is one that can be resumed.
-    pub(super) fn load<E: Env>(core: &Core<E>) -> Option<Pass> {
+    pub(super) fn load(core: &Core) -> Option<Pass> {
         let text = String::from_utf8(read_file(core.env.disk(), &core.dir.join(COMPACTING)).ok()?).ok()?;
         let fields: Vec<u64> = text.split_whitespace().map(|field| field.parse().ok()).collect::<Option<_>>()?;
         let [newest, file_no, rewritten_from, key_id] = fields[..] else { return None };
@@ -51,7 +51,7 @@ impl Pass {
     }
 
     /// Saves the pass to disk. Errors are ignored, because a full disk must not stop the compaction that frees it.
-    pub(super) fn store<E: Env>(self, core: &Core<E>) {
+    pub(super) fn store(self, core: &Core) {
         let line = format!("{} {} {} {}\n", self.newest.0, self.file_no, self.rewritten_from, self.key_id);
         Pass::forget(core);
 
@@ -62,12 +62,12 @@ impl Pass {
     }
 
     /// Deletes the saved pass. If that fails, the next manual compaction finds it complete and deletes it then.
-    pub(super) fn forget<E: Env>(core: &Core<E>) {
+    pub(super) fn forget(core: &Core) {
         let _ = core.env.disk().remove(&core.dir.join(COMPACTING));
     }
 
     /// Returns true if this pass still needs to move `table` down or, in the last level, rewrite it.
-    pub(super) fn includes<E: Env>(self, version: &Version<E>, level: usize, table: &Table<E>) -> bool {
+    pub(super) fn includes(self, version: &Version, level: usize, table: &Table) -> bool {
         let info = table.info();
         if level + 1 < version.levels().len() {
             return info.seq_min <= self.newest;
@@ -81,7 +81,7 @@ impl Pass {
     }
 
     /// Returns how many table and blob bytes remain to be rewritten.
-    pub(super) fn left_bytes<E: Env>(self, version: &Version<E>) -> u64 {
+    pub(super) fn left_bytes(self, version: &Version) -> u64 {
         let tables = version.tables().filter(|(level, table)| self.includes(version, *level, table));
         let in_tables: u64 = tables.map(|(_, table)| table.info().file_bytes).sum();
         in_tables + version.collectable_blobs(self.urgency()).iter().map(|file| file.live_bytes).sum::<u64>()

@@ -42,8 +42,6 @@ use super::shadowed_bytes::deleted_by_table;
 use super::{delete_only, garbage, small_tables, tiered};
 use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::{CompactionStyle, Options};
@@ -53,7 +51,7 @@ use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// Percentage of tombstones that triggers a table's compaction, in a busy and in an idle engine respectively.
@@ -65,7 +63,7 @@ const DELETED_COST_MAX: u64 = 3;
 const IDLE_COST_MAX: u64 = 10;
 
 /// Returns the total number of bytes by which levels exceed their targets.
-pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options) -> u64 {
+pub(in crate::lsm) fn debt_bytes(version: &Version, options: &Options) -> u64 {
     match options.compaction_style {
         CompactionStyle::Leveled => LevelSizes::of(version, options).debt_bytes(),
         CompactionStyle::Tiered => 0,
@@ -73,9 +71,9 @@ pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options
 }
 
 /// Returns true if [`pick`] will never find work in `version`, even as snapshots are released and time passes.
-pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options) -> bool {
+pub(in crate::lsm) fn is_settled(version: &Version, options: &Options) -> bool {
     let level_sizes = LevelSizes::of(version, options);
-    let stays = |(level, table): (usize, &Arc<Table<E>>)| {
+    let stays = |(level, table): (usize, &Arc<Table>)| {
         let info = table.info();
         let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
         let is_garbage_low = if level == 0 { !is_delete_heavy([table], 0) } else { !hides };
@@ -91,34 +89,34 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
 }
 
 /// Picks tables that are entirely or mostly deleted. This takes priority over [`pick`].
-pub(super) fn pick_deleted<E: Env>(
-    trees: &[PickerInput<'_, E>],
-    busy: &RunningCompactions<E>,
+pub(super) fn pick_deleted(
+    trees: &[PickerInput<'_>],
+    busy: &RunningCompactions,
     oldest: ReadPoint,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let deletion = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
     deletion.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly_covered(keyspace, busy, oldest)))
 }
 
 /// Picks the most urgent compaction whose inputs are not busy, across all trees. `oldest` is the oldest reader's read
 /// point.
-pub(in crate::lsm) fn pick<E: Env>(
-    trees: &[PickerInput<'_, E>],
-    busy: &RunningCompactions<E>,
+pub(in crate::lsm) fn pick(
+    trees: &[PickerInput<'_>],
+    busy: &RunningCompactions,
     oldest: ReadPoint,
     room: DiskSpace,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     // Check garbage before level sizes, or steady writes would starve garbage collection.
     if let Some(picked_for_garbage) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
         return Some(picked_for_garbage);
     }
 
-    let is_tiered = |keyspace: &&PickerInput<'_, E>| keyspace.options.compaction_style == CompactionStyle::Tiered;
+    let is_tiered = |keyspace: &&PickerInput<'_>| keyspace.options.compaction_style == CompactionStyle::Tiered;
     if let Some(merge) = trees.iter().filter(is_tiered).find_map(|keyspace| tiered::pick(keyspace, busy)) {
         return Some(merge);
     }
 
-    let mut levels: Vec<(f64, usize, &PickerInput<'_, E>)> = Vec::new();
+    let mut levels: Vec<(f64, usize, &PickerInput<'_>)> = Vec::new();
     for keyspace in trees.iter().filter(|keyspace| !is_tiered(keyspace)) {
         levels.extend(
             (0..keyspace.version.levels().len() - 1).map(|level| (keyspace.level_sizes.score(level), level, keyspace)),
@@ -145,16 +143,16 @@ pub(in crate::lsm) fn pick<E: Env>(
 
 /// Picks a part of level 0 whose tombstones free a lot of space. This ignores the file count trigger, which could take
 /// hours to reach under a light write load.
-fn pick_l0_with_deletes<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+fn pick_l0_with_deletes(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
-) -> Option<Compaction<E>> {
-    let is_seen_by_all = |table: &Arc<Table<E>>| table.info().seq_max <= oldest.seq;
+) -> Option<Compaction> {
+    let is_seen_by_all = |table: &Arc<Table>| table.info().seq_max <= oldest.seq;
     if !keyspace.version.levels()[0].iter().any(|table| is_seen_by_all(table) && is_delete_heavy([table], 0)) {
         return None;
     }
-    let frees_enough = |compaction: &Compaction<E>| {
+    let frees_enough = |compaction: &Compaction| {
         // Space is only freed when the tombstones reach the data, so count every level that they must pass through.
         is_delete_heavy(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
     };
@@ -162,7 +160,7 @@ fn pick_l0_with_deletes<E: Env>(
 }
 
 /// Returns true if the tombstones in `tables` free enough space to justify reading the tables plus `below_bytes`.
-fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>, below_bytes: u64) -> bool {
+fn is_delete_heavy<'t>(tables: impl IntoIterator<Item = &'t Arc<Table>>, below_bytes: u64) -> bool {
     let mut deleted_bytes = 0u64;
     let mut read_bytes = below_bytes;
     for table in tables {
@@ -174,17 +172,17 @@ fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>
 
 /// Picks an optional compaction, for an engine that has been idle for a while. Unless `is_long_idle` is set, only
 /// compactions that free space or merge a bulk load qualify.
-pub(in crate::lsm) fn pick_idle<E: Env>(
-    trees: &[PickerInput<'_, E>],
-    busy: &RunningCompactions<E>,
+pub(in crate::lsm) fn pick_idle(
+    trees: &[PickerInput<'_>],
+    busy: &RunningCompactions,
     oldest: ReadPoint,
     is_long_idle: bool,
-) -> Option<Compaction<E>> {
-    let is_worthwhile = |compaction: &Compaction<E>| {
+) -> Option<Compaction> {
+    let is_worthwhile = |compaction: &Compaction| {
         let inputs_in = |level| compaction.inputs().filter(move |(at, _)| *at == level).map(|(_, table)| table);
         let below: u64 = inputs_in(compaction.output_level).map(|table| table.info().file_bytes).sum();
         let gain: u64 = inputs_in(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        let ends_load = below <= gain && knobs::LOADED_TABLES_MIN.is_reached(&CurrentEnv, inputs_in(0).count());
+        let ends_load = below <= gain && knobs::LOADED_TABLES_MIN.is_reached(inputs_in(0).count());
         let is_due = is_long_idle || ends_load || inputs_in(0).any(|table| frees_space(table));
         is_due && below <= gain.saturating_mul(IDLE_COST_MAX)
     };
@@ -197,34 +195,27 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
 }
 
 /// Picks the L0 part with the most tables, for a read-triggered compaction.
-pub(in crate::lsm) fn pick_for_readers<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+pub(in crate::lsm) fn pick_for_readers(keyspace: &PickerInput<'_>, busy: &RunningCompactions) -> Option<Compaction> {
     Some(pick_l0_part(keyspace, busy, |_| true)?.because(CompactionReason::Reads))
 }
 
 /// Picks an unpartitioned table to rewrite with a partitioned index, starting at the last level.
-pub(in crate::lsm) fn pick_for_memory<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+pub(in crate::lsm) fn pick_for_memory(keyspace: &PickerInput<'_>, busy: &RunningCompactions) -> Option<Compaction> {
     // A single-block table is never partitioned.
-    let can_partition = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
+    let can_partition = |table: &Arc<Table>| !table.is_partitioned() && table.blocks() > 1;
     let levels = keyspace.version.levels();
     let below = (1..levels.len()).rev().find_map(|level| {
         let mut unpartitioned = levels[level].iter().filter(|table| can_partition(table));
         unpartitioned.find_map(|table| in_place(keyspace, level, std::slice::from_ref(table), busy))
     });
-    let has_unpartitioned_l0 =
-        |l0: &Compaction<E>| l0.inputs().any(|(level, table)| level == 0 && can_partition(table));
+    let has_unpartitioned_l0 = |l0: &Compaction| l0.inputs().any(|(level, table)| level == 0 && can_partition(table));
     let picked = below.or_else(|| pick_l0_part(keyspace, busy, has_unpartitioned_l0))?;
     Some(picked.rewriting().because(CompactionReason::Memory))
 }
 
 /// Returns whether compacting `table` is likely to free space: it has deletes or blob references, or shadows much more
 /// than its own size.
-fn frees_space<E: Env>(table: &Table<E>) -> bool {
+fn frees_space(table: &Table) -> bool {
     let info = table.info();
     let deletes = info.tombstones > 0 || info.ranges.is_some();
     deletes || !info.values.is_empty() || table.hidden_bytes() > 2 * info.file_bytes
@@ -234,11 +225,11 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
 ///
 /// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their
 /// keys.
-pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+pub(in crate::lsm) fn pick_for_blob_garbage(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     urgency: GcThreshold,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let values = keyspace.version.values();
     let picked = values.wanted(urgency).into_iter().find_map(|file| {
         let mut tables =
@@ -251,7 +242,7 @@ pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
 }
 
 /// Returns the next time after `now` at which any table's expired value count increases.
-pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
+pub(in crate::lsm) fn next_expiry(trees: &[PickerInput<'_>], now: u64) -> Option<u64> {
     let tables = trees.iter().concat_map(|keyspace| keyspace.version.tables());
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
 }
@@ -259,12 +250,12 @@ pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64
 /// Picks a table in which at least `percent` of the entries are tombstones or expired values for every reader. A table
 /// also qualifies if it shadows more bytes than compacting it would write or, when the engine is idle, if it has range
 /// tombstones.
-fn pick_for_tombstones<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
+fn pick_for_tombstones(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
     oldest: ReadPoint,
     percent: u64,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let levels = keyspace.version.levels().iter().enumerate().skip(1);
     levels.concat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
         // Neither a lost range nor the tombstones over it go away in the last level.
@@ -285,12 +276,12 @@ fn pick_for_tombstones<E: Env>(
 }
 
 /// Plans to compact `table` into the next level, or in place if it is in the last level.
-pub(super) fn push_down<E: Env>(
-    keyspace: &PickerInput<'_, E>,
+pub(super) fn push_down(
+    keyspace: &PickerInput<'_>,
     level: usize,
-    table: &Arc<Table<E>>,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+    table: &Arc<Table>,
+    busy: &RunningCompactions,
+) -> Option<Compaction> {
     if level + 1 == keyspace.version.levels().len() {
         in_place(keyspace, level, std::slice::from_ref(table), busy)
     } else {
@@ -300,7 +291,7 @@ pub(super) fn push_down<E: Env>(
 
 /// Returns true if `table` shadows at least as many bytes as compacting it would write. With [`IDLE_PERCENT`], a fifth
 /// of that is enough.
-fn shadows_enough<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
+fn shadows_enough(keyspace: &PickerInput<'_>, level: usize, table: &Table, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
     if hidden == 0 {
@@ -315,12 +306,12 @@ fn shadows_enough<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &T
 }
 
 /// Plans to rewrite adjacent tables without changing their level.
-pub(in crate::lsm) fn in_place<E: Env>(
-    keyspace: &PickerInput<'_, E>,
+pub(in crate::lsm) fn in_place(
+    keyspace: &PickerInput<'_>,
     level: usize,
-    tables: &[Arc<Table<E>>],
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+    tables: &[Arc<Table>],
+    busy: &RunningCompactions,
+) -> Option<Compaction> {
     if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(keyspace.tree.id, level, tables.iter())
     {
         return None;
@@ -330,22 +321,21 @@ pub(in crate::lsm) fn in_place<E: Env>(
 
 /// The picker's view of a tree.
 #[derive(Clone)]
-pub(in crate::lsm) struct PickerInput<'a, E: Env> {
-    pub(super) env: &'a E,
-    pub(super) tree: &'a Arc<Tree<E>>,
-    pub(in crate::lsm) version: &'a Arc<Version<E>>,
+pub(in crate::lsm) struct PickerInput<'a> {
+    pub(super) tree: &'a Arc<Tree>,
+    pub(in crate::lsm) version: &'a Arc<Version>,
     pub(super) options: Arc<Options>,
     level_sizes: LevelSizes,
 }
 
-impl<'a, E: Env> PickerInput<'a, E> {
-    pub(in crate::lsm) fn new(env: &'a E, tree: &'a Arc<Tree<E>>, version: &'a Arc<Version<E>>) -> PickerInput<'a, E> {
+impl<'a> PickerInput<'a> {
+    pub(in crate::lsm) fn new(tree: &'a Arc<Tree>, version: &'a Arc<Version>) -> PickerInput<'a> {
         let options = tree.options();
-        PickerInput { env, tree, version, level_sizes: LevelSizes::of(version, &options), options }
+        PickerInput { tree, version, level_sizes: LevelSizes::of(version, &options), options }
     }
 
     /// Creates a compaction plan for this tree, with `Full` as the default reason.
-    pub(super) fn compaction(&self, inputs: Vec<Inputs<E>>, output_level: usize, work: Work) -> Compaction<E> {
+    pub(super) fn compaction(&self, inputs: Vec<Inputs>, output_level: usize, work: Work) -> Compaction {
         Compaction {
             tree: Arc::clone(self.tree),
             inputs,
@@ -361,32 +351,32 @@ impl<'a, E: Env> PickerInput<'a, E> {
     }
 
     /// Returns how many bytes `table` overlaps in the level that `level` compacts into.
-    pub(super) fn bytes_below(&self, level: usize, table: &Table<E>) -> u64 {
+    pub(super) fn bytes_below(&self, level: usize, table: &Table) -> u64 {
         bytes(self.version.overlapping(self.output_of(level), table.info().low(), table.info().high()))
     }
 
     /// Returns the level that `level` is compacted into.
     fn output_of(&self, level: usize) -> usize {
-        planted!(self.env, "compaction_skips_level" => return self.level_sizes.size_output_of(level));
+        planted!("compaction_skips_level" => return self.level_sizes.size_output_of(level));
         self.level_sizes.output_of(level)
     }
 }
 
 /// Plans to compact all of `level` into its output level.
-pub(in crate::lsm) fn whole_level<E: Env>(
-    keyspace: &PickerInput<'_, E>,
+pub(in crate::lsm) fn whole_level(
+    keyspace: &PickerInput<'_>,
     level: usize,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+    busy: &RunningCompactions,
+) -> Option<Compaction> {
     build(keyspace, level, keyspace.version.levels()[level].clone(), busy)
 }
 
 /// Picks the L0 part with the most tables that is not busy and satisfies `accept`.
-pub(super) fn pick_l0_part<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    accept: impl Fn(&Compaction<E>) -> bool,
-) -> Option<Compaction<E>> {
+pub(super) fn pick_l0_part(
+    keyspace: &PickerInput<'_>,
+    busy: &RunningCompactions,
+    accept: impl Fn(&Compaction) -> bool,
+) -> Option<Compaction> {
     let mut parts = parts(&keyspace.version.levels()[0]);
     // The sort is stable, so ties go to the smallest key.
     parts.order_by_key(|part| std::cmp::Reverse(part.len()));
@@ -394,23 +384,20 @@ pub(super) fn pick_l0_part<E: Env>(
 }
 
 /// Returns the tables in every L0 part that contains one of `tables`, and in all parts in between.
-pub(in crate::lsm) fn parts_with<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    tables: &[Arc<Table<E>>],
-) -> Vec<Arc<Table<E>>> {
+pub(in crate::lsm) fn parts_with(keyspace: &PickerInput<'_>, tables: &[Arc<Table>]) -> Vec<Arc<Table>> {
     let parts = parts(&keyspace.version.levels()[0]);
     let is_selected =
-        |part: &Vec<Arc<Table<E>>>| part.iter().any(|member| tables.iter().any(|table| Arc::ptr_eq(member, table)));
+        |part: &Vec<Arc<Table>>| part.iter().any(|member| tables.iter().any(|table| Arc::ptr_eq(member, table)));
     let first = parts.iter().position(&is_selected).unwrap_or(0);
     let last = parts.iter().rposition(&is_selected).map_or(0, |last| last + 1);
     parts[first..last].concat()
 }
 
 /// Splits tables into parts that share no keys, in ascending order.
-fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
+fn parts(tables: &[Arc<Table>]) -> Vec<Vec<Arc<Table>>> {
     let mut ascending: Vec<_> = tables.to_vec();
     ascending.order_by(|a, b| a.info().low().cmp(b.info().low()));
-    let mut parts: Vec<Vec<Arc<Table<E>>>> = Vec::new();
+    let mut parts: Vec<Vec<Arc<Table>>> = Vec::new();
     for table in ascending {
         match parts.last_mut().filter(|part| part.iter().any(|before| before.info().reaches(table.info().low()))) {
             Some(part) => part.push(table),
@@ -421,19 +408,19 @@ fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
 }
 
 /// Picks the table in `level` that is cheapest to push down, relative to its size.
-pub(super) fn pick_min_overlap<E: Env>(
-    keyspace: &PickerInput<'_, E>,
+pub(super) fn pick_min_overlap(
+    keyspace: &PickerInput<'_>,
     level: usize,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+    busy: &RunningCompactions,
+) -> Option<Compaction> {
     let version = keyspace.version;
     let output_level = keyspace.output_of(level);
-    let ratio = |table: &Arc<Table<E>>| {
+    let ratio = |table: &Arc<Table>| {
         let info = table.info();
         let overlap_bytes = bytes(version.overlapping(output_level, info.low(), info.high()));
         overlap_bytes as f64 / info.file_bytes.max(1) as f64
     };
-    let mut candidates: Vec<(f64, &Arc<Table<E>>)> =
+    let mut candidates: Vec<(f64, &Arc<Table>)> =
         version.levels()[level].iter().map(|table| (ratio(table), table)).collect();
     // The sort is stable, so ties go to the smallest key.
     candidates.order_by(|a, b| a.0.total_cmp(&b.0));
@@ -442,12 +429,12 @@ pub(super) fn pick_min_overlap<E: Env>(
 
 /// Plans to compact `upper`, from `level`, with the tables that it overlaps in the output level. Returns `None` if
 /// `upper` is empty or any input is busy.
-pub(in crate::lsm) fn build<E: Env>(
-    keyspace: &PickerInput<'_, E>,
+pub(in crate::lsm) fn build(
+    keyspace: &PickerInput<'_>,
     level: usize,
-    upper: Vec<Arc<Table<E>>>,
-    busy: &RunningCompactions<E>,
-) -> Option<Compaction<E>> {
+    upper: Vec<Arc<Table>>,
+    busy: &RunningCompactions,
+) -> Option<Compaction> {
     let version = keyspace.version;
     let options = &*keyspace.options;
     let low = upper.iter().map(|table| table.info().low()).min()?;
@@ -460,7 +447,7 @@ pub(in crate::lsm) fn build<E: Env>(
     }
 
     let is_l0 = level == 0;
-    planted!(keyspace.env, "range_splits_level_0" => let is_l0 = false);
+    planted!("range_splits_level_0" => let is_l0 = false);
     if is_l0 {
         assert_l0_order(version, &upper);
     }
@@ -469,15 +456,15 @@ pub(in crate::lsm) fn build<E: Env>(
     let movable = lower.is_empty() && may_move(keyspace, std::slice::from_ref(&upper), output_level);
     let inputs = [upper, (output_level, lower)].into_iter().filter(|(_, tables)| !tables.is_empty()).collect();
     let compaction = keyspace.compaction(inputs, output_level, Work::Rewrite);
-    let overlap = |table: &Arc<Table<E>>| compaction.grandparent_bytes(table.info().low(), table.info().high());
-    let max = Compaction::<E>::grandparent_bytes_max(options);
+    let overlap = |table: &Arc<Table>| compaction.grandparent_bytes(table.info().low(), table.info().high());
+    let max = Compaction::grandparent_bytes_max(options);
     let movable = movable && compaction.inputs().all(|(_, table)| overlap(table) <= max);
     Some(Compaction { work: if movable { Work::Move } else { Work::Rewrite }, ..compaction })
 }
 
 /// Asserts that every table remaining in L0 is newer than any table in `taken` that it overlaps.
-pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E>>]) {
-    let stays = |table: &&Arc<Table<E>>| !taken.iter().any(|taken| Arc::ptr_eq(taken, table));
+pub(super) fn assert_l0_order(version: &Version, taken: &[Arc<Table>]) {
+    let stays = |table: &&Arc<Table>| !taken.iter().any(|taken| Arc::ptr_eq(taken, table));
     for table in version.levels()[0].iter().filter(stays) {
         let older =
             taken.iter().find(|taken| taken.info().meets(table.info()) && taken.info().seq_max > table.info().seq_max);
@@ -489,7 +476,7 @@ pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E
 
 /// Returns true if `inputs` can move to `output_level` without being rewritten. They must be disjoint, and already use
 /// that level's directory and compression.
-pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
+pub(super) fn may_move(keyspace: &PickerInput<'_>, inputs: &[Inputs], output_level: usize) -> bool {
     let is_cold = keyspace.options.is_cold(output_level, keyspace.version.levels().len());
     let compression = keyspace.options.compression_of(output_level);
     let tables = || inputs.iter().concat_map(|(_, tables)| tables);
@@ -498,7 +485,7 @@ pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E
         && are_disjoint(tables())
 }
 
-fn are_disjoint<'t, E: Env>(tables: impl Iterator<Item = &'t Arc<Table<E>>>) -> bool {
+fn are_disjoint<'t>(tables: impl Iterator<Item = &'t Arc<Table>>) -> bool {
     let mut ascending: Vec<_> = tables.map(|table| table.info()).collect();
     ascending.order_by_key(|info| info.low());
     ascending.windows(2).all(|pair| !pair[0].reaches(pair[1].low()))

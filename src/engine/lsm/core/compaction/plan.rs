@@ -6,8 +6,6 @@
 use super::level_sizes::bytes;
 use super::running::span;
 use crate::base::concat_map::ConcatMap;
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Options;
@@ -30,16 +28,16 @@ pub(in crate::lsm) enum Work {
 }
 
 /// A level and the input tables taken from it.
-pub(in crate::lsm) type Inputs<E> = (usize, Vec<Arc<Table<E>>>);
+pub(in crate::lsm) type Inputs = (usize, Vec<Arc<Table>>);
 
 /// A planned compaction.
-pub(in crate::lsm) struct Compaction<E: Env> {
-    pub(in crate::lsm) tree: Arc<Tree<E>>,
+pub(in crate::lsm) struct Compaction {
+    pub(in crate::lsm) tree: Arc<Tree>,
     /// The inputs, upper levels first. Except in L0, tables are sorted by key.
-    pub(in crate::lsm) inputs: Vec<Inputs<E>>,
+    pub(in crate::lsm) inputs: Vec<Inputs>,
     pub(in crate::lsm) output_level: usize,
     /// The version from which the compaction was picked.
-    pub(in crate::lsm) version: Arc<Version<E>>,
+    pub(in crate::lsm) version: Arc<Version>,
     pub(in crate::lsm) work: Work,
     pub(in crate::lsm) reason: CompactionReason,
     /// Overrides the garbage threshold above which a blob file's live values are relocated.
@@ -49,12 +47,12 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     /// Whether the [slice picker](super::slices) planned it, in which case it cannot be divided any further.
     pub(super) is_sliced: bool,
     /// Output-level tables between the inputs that [stay in place](super::untouched), in key order.
-    pub(super) skipped: Vec<Arc<Table<E>>>,
+    pub(super) skipped: Vec<Arc<Table>>,
 }
 
-impl<E: Env> Compaction<E> {
+impl Compaction {
     /// Returns the inputs, each with its level.
-    pub(in crate::lsm) fn inputs(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+    pub(in crate::lsm) fn inputs(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
         self.inputs.iter().concat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
     }
 
@@ -71,30 +69,30 @@ impl<E: Env> Compaction<E> {
     }
 
     /// Returns the tables in the first non-empty level below the output level.
-    pub(in crate::lsm) fn tables_below(&self) -> &[Arc<Table<E>>] {
+    pub(in crate::lsm) fn tables_below(&self) -> &[Arc<Table>] {
         let below = self.version.levels()[self.output_level + 1..].iter();
         below.map(Vec::as_slice).find(|tables| !tables.is_empty()).unwrap_or_default()
     }
 
     /// Returns the range tombstones in non-input tables that may cover input keys.
     pub(in crate::lsm) fn other_range_tombstones(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
-        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
-        let meets = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
+        let is_input = |table: &Arc<Table>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        let meets = |table: &Arc<Table>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
         let has_ranges = self.version.has_ranges();
         let may_cover =
-            move |table: &Arc<Table<E>>| has_ranges && table.ranges().is_some() && !is_input(table) && meets(table);
+            move |table: &Arc<Table>| has_ranges && table.ranges().is_some() && !is_input(table) && meets(table);
 
         let tables = self.version.tables().map(|(_, table)| table);
         tables.filter(move |table| may_cover(table)).filter_map(|table| table.ranges())
     }
 
     /// Forces the inputs to be rewritten rather than moved, so that shadowed entries are removed.
-    pub(in crate::lsm) fn rewriting(self) -> Compaction<E> {
+    pub(in crate::lsm) fn rewriting(self) -> Compaction {
         Compaction { work: Work::Rewrite, ..self }
     }
 
     /// Sets the reason for the compaction.
-    pub(in crate::lsm) fn because(self, reason: CompactionReason) -> Compaction<E> {
+    pub(in crate::lsm) fn because(self, reason: CompactionReason) -> Compaction {
         Compaction { reason, ..self }
     }
 
@@ -111,9 +109,9 @@ impl<E: Env> Compaction<E> {
     }
 
     /// Returns true if the memtables or upper levels of `current` may hold a newer entry for `key`.
-    pub(in crate::lsm) fn has_newer(&self, current: &SuperVersion<E>, key: &[u8]) -> bool {
+    pub(in crate::lsm) fn has_newer(&self, current: &SuperVersion, key: &[u8]) -> bool {
         let first = self.inputs.first().map_or(0, |(level, _)| *level);
-        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        let is_input = |table: &Arc<Table>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
         let mut above = current.version.tables().filter(|(level, _)| *level < first.max(1));
         current.is_in_memory(key, &[])
             || above.any(|(_, table)| table.info().reaches(key) && table.may_contain(key) && !is_input(table))
@@ -123,7 +121,7 @@ impl<E: Env> Compaction<E> {
     fn has_older_l0_tables(&self, low: &[u8], edge: Edge<'_>) -> bool {
         let newest = self.inputs().map(|(_, table)| table.info().seq_max).max().unwrap_or_default();
         let is_older = |info: &TableInfo| info.seq_max < newest && edge.holds(info.low()) && info.reaches(low);
-        let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
+        let is_input = |table: &Arc<Table>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
         self.version.levels()[0].iter().any(|table| is_older(table.info()) && !is_input(table))
     }
 
@@ -139,6 +137,6 @@ impl<E: Env> Compaction<E> {
 
     /// Returns the limit on [`grandparent_bytes`](Self::grandparent_bytes) for one output table.
     pub(in crate::lsm) fn grandparent_bytes_max(options: &Options) -> u64 {
-        options.table_bytes.saturating_mul(knobs::GRANDPARENT_OVERLAP_MAX.get(&CurrentEnv))
+        options.table_bytes.saturating_mul(knobs::GRANDPARENT_OVERLAP_MAX.get())
     }
 }

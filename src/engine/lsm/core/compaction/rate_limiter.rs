@@ -7,9 +7,9 @@
 //!
 //! For each job type, the limiter tracks the time until which the allowance is spent. Idle time earns no burst credit.
 
-use crate::env::{Env, Mono, Mutex};
 use crate::lsm::config::knobs;
 use crate::lsm::core::state::Core;
+use aidb_env::{Env, Mono, Mutex, hooks, threads};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -46,18 +46,18 @@ impl NextWrite {
 }
 
 /// Limits the write rate of flushes and compactions.
-pub(in crate::lsm) struct RateLimiter<E: Env> {
+pub(in crate::lsm) struct RateLimiter {
     /// The rate limit, or 0 if unlimited.
     bytes_per_second: AtomicU64,
-    next_write: Mutex<E, NextWrite>,
+    next_write: Mutex<NextWrite>,
 }
 
-impl<E: Env> RateLimiter<E> {
-    pub(in crate::lsm) fn new(env: &E, bytes_per_second: u64) -> RateLimiter<E> {
+impl RateLimiter {
+    pub(in crate::lsm) fn new(env: &Env, bytes_per_second: u64) -> RateLimiter {
         let now = env.now();
         RateLimiter {
             bytes_per_second: bytes_per_second.into(),
-            next_write: Mutex::<E, _>::new(NextWrite { flushes: now, all: now }),
+            next_write: Mutex::new(NextWrite { flushes: now, all: now }),
         }
     }
 
@@ -66,7 +66,7 @@ impl<E: Env> RateLimiter<E> {
     }
 
     /// Charges `bytes` to `writer`, and sleeps as long as the rate limit requires.
-    fn acquire(&self, core: &Core<E>, writer: Writer, bytes: u64) {
+    fn acquire(&self, core: &Core, writer: Writer, bytes: u64) {
         let rate = self.bytes_per_second.load(Ordering::Relaxed);
         if rate == 0 {
             return;
@@ -82,13 +82,13 @@ impl<E: Env> RateLimiter<E> {
             }
 
             if core.stall.has_stopped_writers() {
-                core.env.reached("lsm.rate_lifted");
+                hooks::reached("lsm.rate_lifted");
                 let now = core.env.now();
                 *self.next_write.lock() = NextWrite { flushes: now, all: now };
                 return;
             }
 
-            core.env.reached("lsm.rate_limited");
+            hooks::reached("lsm.rate_limited");
             core.env.sleep(remaining.min(SLEEP_MAX));
         }
     }
@@ -111,12 +111,12 @@ impl LimitedWrites {
     /// Counts an entry that is `bytes` long, and sleeps if the job is over the rate limit. `written` must return the
     /// total output size so far.
     #[inline]
-    pub(in crate::lsm) fn charge<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
+    pub(in crate::lsm) fn charge(&mut self, core: &Core, bytes: usize, written: impl FnOnce() -> u64) {
         self.unchecked_bytes += bytes as u64;
         // Report even without a limit, so that one that is set later is not charged for earlier output.
-        if knobs::RATE_LIMIT_CHUNK_BYTES.is_reached(&core.env, self.unchecked_bytes) {
+        if knobs::RATE_LIMIT_CHUNK_BYTES.is_reached(self.unchecked_bytes) {
             self.unchecked_bytes = 0;
-            core.env.share_cpu();
+            threads::share_cpu();
             let written = written();
             core.limiter.acquire(core, self.writer, written.saturating_sub(self.reported));
             self.reported = self.reported.max(written);

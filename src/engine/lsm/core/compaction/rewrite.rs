@@ -22,7 +22,6 @@ use super::{RetainDecision, Retention};
 use crate::base::Result;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::limits::VALUE_BYTES_MAX;
-use crate::env::Env;
 use crate::lsm::config::compaction_filter::Filtering;
 use crate::lsm::config::compaction_filter::Verdict;
 use crate::lsm::config::knobs;
@@ -32,7 +31,8 @@ use crate::lsm::data::ttl::format::EXPIRY_BYTES;
 use crate::lsm::data::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, merge_by_expiry};
 use crate::lsm::data::values::ValueFiles;
 use crate::lsm::reads::value::Value;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -46,8 +46,7 @@ type ExpiryBelow<'a> = Box<dyn Fn(&[u8], &[Operand]) -> Expiry + 'a>;
 type HasNewer<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
 
 /// Decides which entries one flush or compaction writes.
-pub(in crate::lsm) struct Rewrite<'a, E: Env> {
-    env: &'a E,
+pub(in crate::lsm) struct Rewrite<'a> {
     retention: Retention,
     /// For each stripe, the earliest clock time at which one of its readers checks expiry.
     times: Vec<u64>,
@@ -56,7 +55,7 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     /// True if the filter removed or changed an entry.
     has_filtered: Cell<bool>,
     /// The blob files that the entries refer to. They are read only for merges and the filter.
-    values: Arc<ValueFiles<E>>,
+    values: Arc<ValueFiles>,
     /// Given a key and its operands, returns when the base value in a lower level may expire.
     base_expiry: ExpiryBelow<'a>,
     /// Returns true if a key may have newer entries outside the input. This must account for everything committed
@@ -79,25 +78,24 @@ struct OperandRun {
     is_split_from_base: bool,
 }
 
-impl<'a, E: Env> Rewrite<'a, E> {
+impl<'a> Rewrite<'a> {
     /// Creates a rewrite that keeps whatever is visible to `readers`, given the range tombstones in `ranges`. `readers`
     /// must be sorted oldest first.
     pub(in crate::lsm) fn new(
-        env: &'a E,
         readers: Vec<ReadPoint>,
         ranges: Option<RangeTombstones>,
         merger: Merger,
         filtering: Option<Filtering>,
-        values: Arc<ValueFiles<E>>,
-    ) -> Rewrite<'a, E> {
+        values: Arc<ValueFiles>,
+    ) -> Rewrite<'a> {
         let times: Vec<u64> = readers.iter().map(|at| at.time).collect();
-        planted!(env, "ttl_dropped_under_snapshot" => let times = vec![times[times.len() - 1]; times.len()]);
+        planted!("ttl_dropped_under_snapshot" => let times = vec![times[times.len() - 1]; times.len()]);
         let retention = Retention::new(readers.into_iter().map(|at| at.seq).collect(), ranges);
         let has_filtered = Cell::new(false);
         let run = OperandRun::default();
         let base_expiry = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
         let newer = Box::new(|_: &[u8]| false);
-        Rewrite { env, retention, times, merger, filtering, has_filtered, values, base_expiry, newer, run }
+        Rewrite { retention, times, merger, filtering, has_filtered, values, base_expiry, newer, run }
     }
 
     /// Sets the callbacks that describe data outside the input. `base_expiry` returns when the value below a run may
@@ -106,7 +104,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         self,
         base_expiry: impl Fn(&[u8], &[Operand]) -> Expiry + 'a,
         newer: impl Fn(&[u8]) -> bool + 'a,
-    ) -> Rewrite<'a, E> {
+    ) -> Rewrite<'a> {
         Rewrite { base_expiry: Box::new(base_expiry), newer: Box::new(newer), ..self }
     }
 
@@ -141,7 +139,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let stripe = self.retention.stripe_of(tag);
         let mut expired = None;
         if tag.kind() == ValueKind::Expired || (expires(tag) && ttl::has_expired(value, self.times[stripe])) {
-            self.env.reached("lsm.ttl_dropped");
+            hooks::reached("lsm.ttl_dropped");
             expired = ttl::format::decode(value).map(|(expiry, _)| expiry);
             tag = Tag::new(tag.seq(), ValueKind::Delete);
             value = &[];
@@ -150,10 +148,10 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let decision = self.retention.decide(key, tag, || is_bottom);
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe;
-        planted!(self.env, "merge_across_snapshot" => let same_stripe = true);
-        let is_long = knobs::MERGE_RUN_BYTES_MAX.is_exceeded(self.env, self.run.bytes);
+        planted!("merge_across_snapshot" => let same_stripe = true);
+        let is_long = knobs::MERGE_RUN_BYTES_MAX.is_exceeded(self.run.bytes);
         if !(same_key && same_stripe) || is_long {
-            planted!(self.env, "merge_run_cut_taken_for_whole" => let same_key = same_key && !is_long);
+            planted!("merge_run_cut_taken_for_whole" => let same_key = same_key && !is_long);
             self.end_run(same_key, out)?;
         }
 
@@ -222,7 +220,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
                 out((key, Tag::new(tag.seq(), kind), &[expiry_prefix, &changed].concat()))
             }
             Verdict::Remove => {
-                self.env.reached("lsm.filter_removed");
+                hooks::reached("lsm.filter_removed");
                 if stripe == 0 && is_bottom { Ok(()) } else { out((key, Tag::new(tag.seq(), ValueKind::Delete), &[])) }
             }
         }
@@ -257,7 +255,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let Some(merged) = merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX - EXPIRY_BYTES) else {
             return Ok(false);
         };
-        self.env.reached("lsm.merge_combined");
+        hooks::reached("lsm.merge_combined");
         let tag = Tag::new(run[0].seq, ValueKind::PutTtl);
         let stored = ttl::format::with_time(expiry, &merged);
         self.emit((key, tag, &stored), self.run.stripe, is_bottom, out)?;
@@ -287,7 +285,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let mut parts =
             merge_by_expiry(operands.drain(..).rev(), base_expiry, |group| merger.join(key, group.into_iter()));
         if parts.len() < count {
-            self.env.reached("lsm.merge_partial");
+            hooks::reached("lsm.merge_partial");
         }
 
         parts.reverse();
@@ -299,13 +297,13 @@ impl<'a, E: Env> Rewrite<'a, E> {
     fn merge_into_put(&mut self, base: Option<&[u8]>, is_bottom: bool, out: EntrySink<'_>) -> Result<bool> {
         let OperandRun { key, operands: run, stripe, .. } = &self.run;
         let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
-        planted!(self.env, "merge_operand_lost" => let operands = match operands.len() {
+        planted!("merge_operand_lost" => let operands = match operands.len() {
             0 | 1 => operands,
             len => operands[..len - 1].to_vec(),
         });
-        planted!(self.env, "merge_operand_twice" => let operands = [&operands[..], &operands[..1]].concat());
+        planted!("merge_operand_twice" => let operands = [&operands[..], &operands[..1]].concat());
         let Some(merged) = self.merger.try_full(key, base, &operands) else { return Ok(false) };
-        self.env.reached("lsm.merge_combined");
+        hooks::reached("lsm.merge_combined");
         self.emit((key, Tag::new(run[0].seq, ValueKind::Put), &merged), *stripe, is_bottom, out)?;
         self.run.clear();
         Ok(true)
@@ -361,7 +359,6 @@ impl OperandRun {
 mod tests {
     use super::*;
     use crate::base::key::SeqNum;
-    use crate::env::StdEnv;
     use crate::lsm::config::compaction_filter::CompactionFilter;
     use crate::lsm::config::merge::{Append, MergeOperator};
     use ValueKind::{Delete, Merge, Put, PutTtl};
@@ -408,7 +405,7 @@ mod tests {
         let after = readers.iter().rev().nth(1).map_or(SeqNum(0), |seq| SeqNum(*seq));
         let readers = readers.iter().map(|seq| ReadPoint { seq: SeqNum(*seq), time: 10 * seq }).collect();
         let filtering = Some(Filtering { filter: Arc::new(FirstByteFilter), level: 3, after });
-        let mut rewrite = Rewrite::new(&StdEnv, readers, None, merger, filtering, Arc::default());
+        let mut rewrite = Rewrite::new(readers, None, merger, filtering, Arc::default());
         let mut written = Vec::new();
         let mut out = |(key, tag, value): Read<'_>| {
             written.push(format!("{} {tag:?} {}", key.escape_ascii(), value.escape_ascii()));

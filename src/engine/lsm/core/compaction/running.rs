@@ -8,30 +8,25 @@
 
 use super::plan::{Compaction, Work};
 use crate::base::concat_map::ConcatMap;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
+use aidb_env::Env;
 use std::sync::Arc;
 
 /// The running compactions.
-pub(in crate::lsm) struct RunningCompactions<E: Env>(Vec<Reservation<E>>);
+#[derive(Default)]
+pub(in crate::lsm) struct RunningCompactions(Vec<Reservation>);
 
-struct Reservation<E: Env> {
+struct Reservation {
     keyspace: u32,
     /// The output level. `None` if there are no outputs or they go to L0, where tables may overlap.
     output_level: Option<usize>,
-    inputs: Vec<Arc<Table<E>>>,
+    inputs: Vec<Arc<Table>>,
     reason: CompactionReason,
 }
 
-impl<E: Env> Default for RunningCompactions<E> {
-    fn default() -> RunningCompactions<E> {
-        RunningCompactions(Vec::new())
-    }
-}
-
-impl<E: Env> RunningCompactions<E> {
+impl RunningCompactions {
     pub(in crate::lsm) fn count(&self) -> usize {
         self.0.len()
     }
@@ -57,10 +52,10 @@ impl<E: Env> RunningCompactions<E> {
         &self,
         keyspace: u32,
         level: usize,
-        inputs: impl Iterator<Item = &'t Arc<Table<E>>> + Clone,
+        inputs: impl Iterator<Item = &'t Arc<Table>> + Clone,
     ) -> bool
     where
-        E: 't,
+        Env: 't,
     {
         let Some((low, high)) = span(inputs) else { return false };
         let same_level =
@@ -69,7 +64,7 @@ impl<E: Env> RunningCompactions<E> {
     }
 
     /// Registers `compaction` as running.
-    pub(in crate::lsm) fn take(&mut self, compaction: &Compaction<E>) {
+    pub(in crate::lsm) fn take(&mut self, compaction: &Compaction) {
         let keyspace = compaction.tree.id;
         let level = compaction.output_level;
         let inputs: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
@@ -81,7 +76,7 @@ impl<E: Env> RunningCompactions<E> {
     }
 
     /// Unregisters a finished compaction.
-    pub(in crate::lsm) fn free(&mut self, compaction: &Compaction<E>) {
+    pub(in crate::lsm) fn free(&mut self, compaction: &Compaction) {
         let (_, first) = compaction.inputs().next().expect("a compaction has inputs");
         let index = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));
         self.0.swap_remove(index.expect("the compaction is running"));
@@ -89,9 +84,7 @@ impl<E: Env> RunningCompactions<E> {
 }
 
 /// Returns the key range of `tables`, gaps included.
-pub(super) fn span<'t, E: Env>(
-    tables: impl Iterator<Item = &'t Arc<Table<E>>> + Clone,
-) -> Option<(&'t [u8], Edge<'t>)> {
+pub(super) fn span<'t>(tables: impl Iterator<Item = &'t Arc<Table>> + Clone) -> Option<(&'t [u8], Edge<'t>)> {
     let low = tables.clone().map(|table| table.info().low()).min()?;
     let high = tables.map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
     Some((low, high))

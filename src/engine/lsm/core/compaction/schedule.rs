@@ -5,8 +5,8 @@
 use super::RunningCompactions;
 use super::plan::Compaction;
 use crate::base::Result;
-use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
+use aidb_env::MutexGuard;
 
 /// Why background compactions are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,21 +18,16 @@ pub(in crate::lsm) enum SuspendedBy {
 }
 
 /// An engine's compaction scheduling state.
-pub(in crate::lsm) struct CompactionSchedule<E: Env> {
-    running: RunningCompactions<E>,
+#[derive(Default)]
+pub(in crate::lsm) struct CompactionSchedule {
+    running: RunningCompactions,
     suspended_by: Option<SuspendedBy>,
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
 }
 
-impl<E: Env> Default for CompactionSchedule<E> {
-    fn default() -> CompactionSchedule<E> {
-        CompactionSchedule { running: RunningCompactions::default(), suspended_by: None, pauses: 0 }
-    }
-}
-
-impl<E: Env> CompactionSchedule<E> {
-    pub(in crate::lsm) fn running(&self) -> &RunningCompactions<E> {
+impl CompactionSchedule {
+    pub(in crate::lsm) fn running(&self) -> &RunningCompactions {
         &self.running
     }
 
@@ -60,12 +55,12 @@ impl<E: Env> CompactionSchedule<E> {
     }
 
     /// Reserves the inputs and the output range of `compaction`.
-    pub(super) fn reserve(&mut self, compaction: &Compaction<E>) {
+    pub(super) fn reserve(&mut self, compaction: &Compaction) {
         self.running.take(compaction);
     }
 
     /// Releases the inputs and output range reserved for `compaction`.
-    pub(super) fn release(&mut self, compaction: &Compaction<E>) {
+    pub(super) fn release(&mut self, compaction: &Compaction) {
         self.running.free(compaction);
     }
 
@@ -79,7 +74,7 @@ impl<E: Env> CompactionSchedule<E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Keeps background compactions from starting, and releases the writers that are waiting for one.
     pub(in crate::lsm) fn begin_pause(&self) {
         let mut state = self.state.lock();
@@ -121,7 +116,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Undoes [`suspend_compactions`](Self::suspend_compactions), and returns with the state lock held.
-    pub(in crate::lsm) fn resume_compactions(&self) -> MutexGuard<'_, E, State<E>> {
+    pub(in crate::lsm) fn resume_compactions(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         state.compactions.resume();
         self.work.notify_all();

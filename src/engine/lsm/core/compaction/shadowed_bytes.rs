@@ -27,8 +27,6 @@ use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::CompactionStyle;
 use crate::lsm::data::internal_iterator::InternalIterator;
@@ -87,9 +85,9 @@ struct RetainedVersions {
 }
 
 /// A running estimate of the bytes shadowed by the entries seen so far.
-pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
+pub(in crate::lsm) struct ShadowedBytes<'v> {
     /// The older sorted runs, newest first.
-    older: Vec<&'v [Arc<Table<E>>]>,
+    older: Vec<&'v [Arc<Table>]>,
     /// Whether keys in small tables are read, instead of counting as average entries.
     is_precise: bool,
     deletes: Samples,
@@ -103,9 +101,9 @@ pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
     pub(in crate::lsm) reads: u64,
 }
 
-impl<'v, E: Env> ShadowedBytes<'v, E> {
+impl<'v> ShadowedBytes<'v> {
     /// Starts an estimate against the tables of `version` in `level` and below.
-    pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> ShadowedBytes<'v, E> {
+    pub(in crate::lsm) fn under(version: &'v Version, level: usize) -> ShadowedBytes<'v> {
         let older = runs_by_age(version)
             .into_iter()
             .filter(|(run_level, _)| *run_level >= level)
@@ -125,10 +123,10 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     /// Starts an estimate against the tables that are older than the outputs of `compaction`.
-    pub(super) fn under_outputs(compaction: &'v Compaction<E>) -> ShadowedBytes<'v, E> {
+    pub(super) fn under_outputs(compaction: &'v Compaction) -> ShadowedBytes<'v> {
         let mut shadowed = ShadowedBytes::under(&compaction.version, compaction.output_level + 1);
         if compaction.output_level == 0 && compaction.tree.options().compaction_style == CompactionStyle::Leveled {
-            let is_older = |table: &&Arc<Table<E>>| {
+            let is_older = |table: &&Arc<Table>| {
                 compaction.inputs().all(|(_, input)| table.info().seq_max < input.info().seq_max)
                     && compaction.inputs().any(|(_, input)| table.info().meets(input.info()))
             };
@@ -139,7 +137,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     /// Trades more reads for an estimate without bias, which eviction under a disk limit depends on.
-    pub(in crate::lsm) fn precise(self, is_precise: bool) -> ShadowedBytes<'v, E> {
+    pub(in crate::lsm) fn precise(self, is_precise: bool) -> ShadowedBytes<'v> {
         ShadowedBytes { is_precise, ..self }
     }
 
@@ -151,7 +149,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
 
     /// Accounts for an entry that is about to be added to `builder`.
     #[inline]
-    pub(in crate::lsm) fn note_entry(&mut self, builder: &TableBuilder<E>, (key, tag, stored): Read<'_>) {
+    pub(in crate::lsm) fn note_entry(&mut self, builder: &TableBuilder, (key, tag, stored): Read<'_>) {
         let retained = &mut self.retained;
         let raw_bytes = (key.len() + size_of::<Tag>() + stored.len()) as u64;
         retained.table_raw_bytes += raw_bytes;
@@ -175,14 +173,14 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     /// Stores the estimate in `builder`, after its last entry, and resets it for the next table.
-    pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder<E>) {
+    pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder) {
         self.store_part_in(builder);
         self.take();
     }
 
     /// Like [`store_in`](Self::store_in), but keeps the sampling rate, so that many small tables cost no more reads than
     /// one large one.
-    pub(in crate::lsm) fn store_part_in(&mut self, builder: &mut TableBuilder<E>) {
+    pub(in crate::lsm) fn store_part_in(&mut self, builder: &mut TableBuilder) {
         let RetainedVersions { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
         let fraction = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
         let compressed_bytes = (fraction * builder.estimated_bytes() as f64).ceil() as u64;
@@ -195,8 +193,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         if self.older.is_empty() || kind.is_merge() {
             return;
         }
-        let Some(keys) = self.samples(kind).lookups.offer(1, knobs::LOOKUP_SAMPLES.get(&CurrentEnv)) else { return };
-        knobs::LOOKUP_SAMPLES.record(&CurrentEnv, keys > 1);
+        let Some(keys) = self.samples(kind).lookups.offer(1, knobs::LOOKUP_SAMPLES.get()) else { return };
+        knobs::LOOKUP_SAMPLES.record(keys > 1);
 
         let hash = hash64(key, 0);
         let read_samples = self.read_samples();
@@ -217,7 +215,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     /// Iterates over the older tables whose range contains `key`, newest first.
-    fn tables(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
+    fn tables(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table>> {
         self.older.iter().concat_map(move |tables| overlapping(tables, key, Edge::Through(key)))
     }
 
@@ -232,8 +230,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
                 return Some(place.block.bytes);
             }
             let info = table.info();
-            let is_small =
-                !self.is_precise && !knobs::UNREAD_TABLE_BYTES.is_reached(&CurrentEnv, info.bytes_with_values());
+            let is_small = !self.is_precise && !knobs::UNREAD_TABLE_BYTES.is_reached(info.bytes_with_values());
             // Avoid reading cold tables, which are on a slow device.
             return (is_small || info.is_cold).then(|| average_bytes(table));
         }
@@ -242,7 +239,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
 
     /// Reads the size of the key's previous version. Errors are ignored, because this is only an estimate.
     fn read(&self, key: &[u8], hash: u64) -> u64 {
-        let bytes_in = |table: &Arc<Table<E>>| {
+        let bytes_in = |table: &Arc<Table>| {
             let place = table.locate_uncached(key, hash).ok()??;
             match place.block.bytes {
                 bytes @ LARGE_BYTES.. => Some(bytes),
@@ -267,8 +264,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     fn measure_ranges(&mut self, ranges: &[Fragment], may_read: bool) {
-        let stride = ranges.len() / knobs::MEASURED_RANGES_MAX.get(&CurrentEnv) + 1;
-        knobs::MEASURED_RANGES_MAX.record(&CurrentEnv, stride > 1);
+        let stride = ranges.len() / knobs::MEASURED_RANGES_MAX.get() + 1;
+        knobs::MEASURED_RANGES_MAX.record(stride > 1);
         for Fragment { begin, end, .. } in ranges.iter().step_by(stride) {
             self.measure_range(begin, end, stride as u64, may_read);
         }
@@ -281,7 +278,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
             let info = table.info();
             let in_table = table.bytes_across(begin, end);
             let has_values = !info.values.is_empty() && !info.is_cold;
-            if may_read && has_values && !knobs::SHORT_RANGE_BYTES.is_exceeded(&CurrentEnv, in_table) {
+            if may_read && has_values && !knobs::SHORT_RANGE_BYTES.is_exceeded(in_table) {
                 self.bytes += weight * in_table;
                 with_separated.push(table);
             } else {
@@ -322,19 +319,19 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 }
 
-fn average_bytes<E: Env>(table: &Table<E>) -> u64 {
+fn average_bytes(table: &Table) -> u64 {
     table.info().bytes_with_values() / table.info().entries.max(1)
 }
 
 /// Returns the size of the blobs that `table` references in `begin..end`. An empty `end` means unbounded.
-fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> Result<u64> {
+fn separated_bytes(table: &Arc<Table>, begin: &[u8], end: &[u8]) -> Result<u64> {
     let mut bytes = 0;
     let mut iter = table.iter(false);
     iter.seek(begin, Tag::seek(SeqNum::MAX))?;
 
     for entries in 0.. {
         let is_past_end = !iter.valid() || (!end.is_empty() && iter.key() >= end);
-        if is_past_end || knobs::SHORT_RANGE_ENTRIES.is_reached(&CurrentEnv, entries) {
+        if is_past_end || knobs::SHORT_RANGE_ENTRIES.is_reached(entries) {
             break;
         }
         if iter.tag().kind().is_ref() {
@@ -346,13 +343,13 @@ fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> R
 }
 
 /// Scales `bytes` of `table` up to include a proportional share of its separated values.
-fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
+fn with_values(table: &Table, bytes: u64) -> u64 {
     let info = table.info();
     (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
 /// Estimates the net space freed by `table`, through deletes and overwrites with much smaller values.
-pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
+pub(super) fn deleted_by_table(table: &Table) -> u64 {
     let info = table.info();
     let by_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);
     by_tombstones.max(table.hidden_bytes().saturating_sub(2 * info.bytes_with_values()))

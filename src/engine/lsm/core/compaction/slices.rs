@@ -27,8 +27,6 @@ use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{RunningCompactions, garbage};
 use crate::base::concat_map::ConcatMap;
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::{CompactionStyle, Options};
@@ -43,23 +41,23 @@ use std::sync::Arc;
 const TABLES_MAX: u64 = 256;
 
 /// Returns the maximum size of a slice's table in the last level, or `None` if the keyspace is not sliced.
-pub(in crate::lsm) fn table_bytes<E: Env>(env: &E, options: &Options, room: DiskSpace) -> Option<u64> {
+pub(in crate::lsm) fn table_bytes(options: &Options, room: DiskSpace) -> Option<u64> {
     let limit_bytes = room.limit?.bytes();
     // Every slice adds a file to each flush, so its table may outgrow the usual size before it is split.
     let bytes = options.table_bytes.min(room.file_bytes_max / 5 * 8);
     let is_sliced = options.compaction_style == CompactionStyle::Leveled
         && options.cold.is_none()
         && limit_bytes / bytes.min(options.memtable_bytes as u64) <= TABLES_MAX;
-    is_sliced.then(|| knobs::SLICE_BYTES.lower(env, bytes).max(knobs::SLICE_BYTES.spec.min))
+    is_sliced.then(|| knobs::SLICE_BYTES.lower(bytes).max(knobs::SLICE_BYTES.spec.min))
 }
 
 /// Returns the tables at whose first keys one slice ends and the next begins.
-pub(in crate::lsm) fn boundaries<E: Env>(version: &Version<E>) -> &[Arc<Table<E>>] {
+pub(in crate::lsm) fn boundaries(version: &Version) -> &[Arc<Table>] {
     version.levels().last().and_then(|tables| tables.get(1..)).unwrap_or_default()
 }
 
 /// Returns by how much level 0 exceeds the size at which its slices are due to be rewritten.
-pub(in crate::lsm) fn backlog_bytes<E: Env>(version: &Version<E>, table_bytes: u64) -> u64 {
+pub(in crate::lsm) fn backlog_bytes(version: &Version, table_bytes: u64) -> u64 {
     let boundaries = boundaries(version);
     let mut slice_bytes = vec![0; boundaries.len() + 1];
     for info in version.levels()[0].iter().map(|table| table.info()) {
@@ -69,12 +67,12 @@ pub(in crate::lsm) fn backlog_bytes<E: Env>(version: &Version<E>, table_bytes: u
 }
 
 /// A table and its level.
-type Placed<'a, E> = (usize, &'a Arc<Table<E>>);
+type Placed<'a> = (usize, &'a Arc<Table>);
 
 /// The tables that begin in one slice.
-struct Slice<'a, E: Env> {
+struct Slice<'a> {
     /// Newest first, so the table in the last level comes last.
-    tables: Vec<Placed<'a, E>>,
+    tables: Vec<Placed<'a>>,
     /// The number of tables in level 0.
     depth: usize,
     bytes: u64,
@@ -85,15 +83,15 @@ struct Slice<'a, E: Env> {
     is_blocked: bool,
 }
 
-impl<E: Env> Slice<'_, E> {
+impl Slice<'_> {
     /// Returns the bytes that a rewrite frees per byte read.
     fn gain(&self) -> f64 {
         self.garbage_bytes as f64 / self.bytes as f64
     }
 
     fn is_ripe(&self) -> bool {
-        let cost_max = knobs::SLICE_RIPE_COST_MAX.get(&CurrentEnv);
-        knobs::SLICE_RIPE_COST_MAX.record(&CurrentEnv, self.garbage_bytes >= self.bytes.div_ceil(cost_max))
+        let cost_max = knobs::SLICE_RIPE_COST_MAX.get();
+        knobs::SLICE_RIPE_COST_MAX.record(self.garbage_bytes >= self.bytes.div_ceil(cost_max))
     }
 
     fn live_bytes(&self) -> u64 {
@@ -112,28 +110,28 @@ impl<E: Env> Slice<'_, E> {
 }
 
 /// The picker's view of a sliced keyspace.
-pub(super) struct SlicePicker<'a, E: Env> {
-    keyspace: &'a PickerInput<'a, E>,
-    busy: &'a RunningCompactions<E>,
+pub(super) struct SlicePicker<'a> {
+    keyspace: &'a PickerInput<'a>,
+    busy: &'a RunningCompactions,
     oldest: ReadPoint,
     room: DiskSpace,
     table_bytes: u64,
-    slices: Vec<Slice<'a, E>>,
+    slices: Vec<Slice<'a>>,
     /// The tables that span several slices.
-    spanning: Vec<Placed<'a, E>>,
+    spanning: Vec<Placed<'a>>,
     /// The garbage that running compactions are about to free.
     freeing_bytes: u64,
 }
 
-impl<'a, E: Env> SlicePicker<'a, E> {
+impl<'a> SlicePicker<'a> {
     /// Groups the tables by slice. Returns `None` if the keyspace is not sliced.
     pub(super) fn new(
-        keyspace: &'a PickerInput<'a, E>,
-        busy: &'a RunningCompactions<E>,
+        keyspace: &'a PickerInput<'a>,
+        busy: &'a RunningCompactions,
         oldest: ReadPoint,
         room: DiskSpace,
     ) -> Option<Self> {
-        let table_bytes = table_bytes(keyspace.env, &keyspace.options, room)?;
+        let table_bytes = table_bytes(&keyspace.options, room)?;
         let boundaries = boundaries(keyspace.version);
         let last_level = keyspace.version.levels().len() - 1;
         let empty =
@@ -169,7 +167,7 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Picks the most urgent compaction.
-    pub(super) fn pick(&self) -> Option<Compaction<E>> {
+    pub(super) fn pick(&self) -> Option<Compaction> {
         if !self.spanning.is_empty() {
             // Wait for running splits too, because they may be blocking the only slices that are worth rewriting.
             return self.spanning.iter().find_map(|(level, table)| self.split(*level, table));
@@ -187,9 +185,9 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Picks an optional compaction for an idle engine, which accepts twice the usual cost if `is_long_idle` is set.
-    pub(super) fn pick_idle(&self, is_long_idle: bool) -> Option<Compaction<E>> {
-        let cost_max = 2 * knobs::SLICE_RIPE_COST_MAX.get(self.keyspace.env);
-        let is_worthwhile = |slice: &Slice<'_, E>| {
+    pub(super) fn pick_idle(&self, is_long_idle: bool) -> Option<Compaction> {
+        let cost_max = 2 * knobs::SLICE_RIPE_COST_MAX.get();
+        let is_worthwhile = |slice: &Slice<'_>| {
             let changed_bytes = slice.upper_bytes.max(slice.garbage_bytes);
             slice.is_ripe() || (is_long_idle && changed_bytes > slice.bytes / cost_max)
         };
@@ -198,23 +196,23 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Picks a read-triggered compaction.
-    pub(super) fn pick_for_readers(&self) -> Option<Compaction<E>> {
+    pub(super) fn pick_for_readers(&self) -> Option<Compaction> {
         let (at, _) = self.unblocked().filter(|(_, slice)| slice.depth > 0).max_by_key(|(_, slice)| slice.depth)?;
         self.rewrite(at, CompactionReason::Reads)
     }
 
-    fn unblocked(&self) -> impl Iterator<Item = (usize, &Slice<'a, E>)> {
+    fn unblocked(&self) -> impl Iterator<Item = (usize, &Slice<'a>)> {
         self.slices.iter().enumerate().filter(|(_, slice)| !slice.is_blocked && !slice.tables.is_empty())
     }
 
     /// Rewrites the slice with the highest gain among those that satisfy `accept`.
-    fn rewrite_best(&self, reason: CompactionReason, accept: &dyn Fn(&Slice<'_, E>) -> bool) -> Option<Compaction<E>> {
+    fn rewrite_best(&self, reason: CompactionReason, accept: &dyn Fn(&Slice<'_>) -> bool) -> Option<Compaction> {
         let accepted = self.unblocked().filter(|(_, slice)| accept(slice));
         let (at, _) = accepted.max_by(|a, b| a.1.gain().total_cmp(&b.1.gain()))?;
         self.rewrite(at, reason)
     }
 
-    fn pick_for_space(&self) -> Option<Compaction<E>> {
+    fn pick_for_space(&self) -> Option<Compaction> {
         let SlicePicker { keyspace, busy, room, .. } = *self;
         let stored_bytes = keyspace.version.stored_bytes();
         let garbage_bytes = garbage::bytes(keyspace.version, self.oldest).saturating_sub(self.freeing_bytes);
@@ -234,7 +232,7 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Moves the references to the worst blob file out of level 0, where blob garbage collection does not reach them.
-    fn pick_for_l0_blobs(&self, percent: u64) -> Option<Compaction<E>> {
+    fn pick_for_l0_blobs(&self, percent: u64) -> Option<Compaction> {
         let worst = *self.keyspace.version.collectable_blobs(garbage::blob_threshold(percent)).first()?;
         self.rewrite_best(CompactionReason::Dirty, &|slice| {
             slice.tables[..slice.depth].iter().any(|(_, table)| table.info().refers_to(worst.file_no))
@@ -242,26 +240,25 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Shrinks the slice with the most tables in level 0, if it has at least `depth_min`.
-    fn pick_for_depth(&self, depth_min: usize) -> Option<Compaction<E>> {
+    fn pick_for_depth(&self, depth_min: usize) -> Option<Compaction> {
         let deep = self.unblocked().filter(|(_, slice)| slice.depth >= depth_min);
         let (at, slice) = deep.max_by_key(|(_, slice)| slice.depth)?;
 
-        let env = self.keyspace.env;
-        let is_cheap = slice.upper_bytes > slice.bytes / knobs::SLICE_DEEP_COST_MAX.get(env);
-        let is_worth_rewriting = slice.is_ripe() || knobs::SLICE_DEEP_COST_MAX.record(env, is_cheap);
+        let is_cheap = slice.upper_bytes > slice.bytes / knobs::SLICE_DEEP_COST_MAX.get();
+        let is_worth_rewriting = slice.is_ripe() || knobs::SLICE_DEEP_COST_MAX.record(is_cheap);
         let merge = if is_worth_rewriting { None } else { self.merge_within_l0(&slice.tables[..slice.depth]) };
         merge.or_else(|| self.rewrite(at, CompactionReason::Full))
     }
 
     /// Merges the smallest group of `tables` that are adjacent in age.
-    fn merge_within_l0(&self, tables: &[Placed<'a, E>]) -> Option<Compaction<E>> {
+    fn merge_within_l0(&self, tables: &[Placed<'a>]) -> Option<Compaction> {
         // After two slices were joined, the sequence numbers of their tables interleave.
         let separates_ages = |at: usize| {
             let Some((_, older)) = tables.get(at) else { return true };
             tables[..at].iter().all(|(_, newer)| newer.info().seq_min > older.info().seq_max)
         };
-        let width = knobs::SLICE_MERGE_WIDTH.get(&CurrentEnv);
-        knobs::SLICE_MERGE_WIDTH.record(&CurrentEnv, tables.len() >= width);
+        let width = knobs::SLICE_MERGE_WIDTH.get();
+        knobs::SLICE_MERGE_WIDTH.record(tables.len() >= width);
         let groups = tables.windows(width).enumerate();
         let (_, group) = groups
             .filter(|(at, _)| separates_ages(*at) && separates_ages(at + width))
@@ -272,13 +269,13 @@ impl<'a, E: Env> SlicePicker<'a, E> {
         Some(Compaction { is_sliced: true, ..merge.because(CompactionReason::Small) })
     }
 
-    fn split(&self, level: usize, table: &Arc<Table<E>>) -> Option<Compaction<E>> {
+    fn split(&self, level: usize, table: &Arc<Table>) -> Option<Compaction> {
         let split = picker::in_place(self.keyspace, level, std::slice::from_ref(table), self.busy)?;
         Some(Compaction { is_sliced: true, splits: true, ..split })
     }
 
     /// Merges slice `at` into the last level. Its newest tables stay behind if there is no room for them.
-    fn rewrite(&self, at: usize, reason: CompactionReason) -> Option<Compaction<E>> {
+    fn rewrite(&self, at: usize, reason: CompactionReason) -> Option<Compaction> {
         let SlicePicker { keyspace, busy, room, .. } = *self;
         let mut tables: Vec<_> = self.with_small_neighbors(at).iter().concat_map(|slice| &slice.tables).collect();
         let mut bytes = self.slices[at].bytes;
@@ -291,7 +288,7 @@ impl<'a, E: Env> SlicePicker<'a, E> {
             return None;
         }
 
-        let mut inputs: Vec<Inputs<E>> = (0..=last_level).map(|level| (level, Vec::new())).collect();
+        let mut inputs: Vec<Inputs> = (0..=last_level).map(|level| (level, Vec::new())).collect();
         for (level, table) in tables {
             inputs[*level].1.push(Arc::clone(table));
         }
@@ -301,10 +298,10 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     }
 
     /// Returns slice `at` and the neighbors that fit into one table with it, so that shrinking slices are joined.
-    fn with_small_neighbors(&self, at: usize) -> &[Slice<'a, E>] {
+    fn with_small_neighbors(&self, at: usize) -> &[Slice<'a>] {
         let mut bytes = self.slices[at].bytes;
         let mut live_bytes = self.slices[at].live_bytes();
-        let mut joins = |slice: &&Slice<'a, E>| {
+        let mut joins = |slice: &&Slice<'a>| {
             let fits = !slice.is_blocked
                 && bytes + slice.bytes <= self.room.compaction_bytes
                 && live_bytes + slice.live_bytes() <= self.table_bytes / 6 * 5;

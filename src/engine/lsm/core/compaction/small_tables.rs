@@ -12,7 +12,6 @@ use super::RunningCompactions;
 use super::level_sizes::bytes;
 use super::picker::{PickerInput, in_place};
 use super::plan::Compaction;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::options::Options;
 use crate::lsm::core::disk_space::DiskSpace;
@@ -24,11 +23,7 @@ use std::sync::Arc;
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// Picks adjacent small tables that are not already being compacted.
-pub(super) fn pick<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    busy: &RunningCompactions<E>,
-    room: DiskSpace,
-) -> Option<Compaction<E>> {
+pub(super) fn pick(keyspace: &PickerInput<'_>, busy: &RunningCompactions, room: DiskSpace) -> Option<Compaction> {
     let picked = find(keyspace.version, &keyspace.options, |level, tables| {
         // Under a small disk limit, tables are small on purpose.
         let fits = room.limit.is_none_or(|limit| bytes(tables) <= limit.file_bytes());
@@ -38,17 +33,17 @@ pub(super) fn pick<E: Env>(
 }
 
 /// Calls `try_pick` with the level and tables for each worthwhile merge, and returns the first `Some`.
-pub(super) fn find<E: Env, T>(
-    version: &Version<E>,
+pub(super) fn find<T>(
+    version: &Version,
     options: &Options,
-    try_pick: impl Fn(usize, &[Arc<Table<E>>]) -> Option<T>,
+    try_pick: impl Fn(usize, &[Arc<Table>]) -> Option<T>,
 ) -> Option<T> {
     let small_bytes = SMALL_BYTES.min(options.table_bytes / 4);
     let count_min = 2 * options.l0_compaction_files.max(2);
     let levels = version.levels();
-    let bytes_of = |table: &Arc<Table<E>>| table.info().file_bytes;
+    let bytes_of = |table: &Arc<Table>| table.info().file_bytes;
     (1..levels.len()).find_map(|level| {
-        let has_enough_tables = |tables: &&[Arc<Table<E>>]| tables.len() >= count_min;
+        let has_enough_tables = |tables: &&[Arc<Table>]| tables.len() >= count_min;
         let mut pending: Vec<_> =
             levels[level].split(|table| bytes_of(table) >= small_bytes).filter(has_enough_tables).collect();
         while let Some(tables) = pending.pop() {
@@ -60,7 +55,7 @@ pub(super) fn find<E: Env, T>(
                 Some(largest) => [&tables[..largest], &tables[largest + 1..]],
                 // Halve the group if its single output table would be too large or overlap too much of the next level.
                 None if total > options.table_bytes.saturating_mul(2)
-                    || below > Compaction::<E>::grandparent_bytes_max(options) =>
+                    || below > Compaction::grandparent_bytes_max(options) =>
                 {
                     tables.split_at(tables.len() / 2).into()
                 }

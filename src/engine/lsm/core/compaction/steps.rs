@@ -21,25 +21,20 @@ use super::level_sizes::bytes;
 use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Work};
 use crate::base::sort::SharedSort;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::CompactionStyle;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::versions::version::overlapping;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// Returns `compaction`, or its first step if it may write more than `room` allows. Returns `None` if it has to wait
 /// for running ones.
-pub(in crate::lsm) fn fit<E: Env>(
-    env: &E,
-    compaction: Compaction<E>,
-    busy: &RunningCompactions<E>,
-    room: DiskSpace,
-) -> Option<Compaction<E>> {
-    planted!(env, "space_compaction_undivided" => return Some(compaction));
+pub(in crate::lsm) fn fit(compaction: Compaction, busy: &RunningCompactions, room: DiskSpace) -> Option<Compaction> {
+    planted!("space_compaction_undivided" => return Some(compaction));
     if compaction.work != Work::Rewrite {
         return Some(compaction);
     }
@@ -56,11 +51,11 @@ pub(in crate::lsm) fn fit<E: Env>(
         return None;
     }
     let total_bytes = needed.saturating_add(busy.input_bytes().unwrap_or(0));
-    if !knobs::COMPACTION_BYTES_MAX.record(env, total_bytes > room_bytes) {
+    if !knobs::COMPACTION_BYTES_MAX.record(total_bytes > room_bytes) {
         return Some(compaction);
     }
 
-    let keyspace = PickerInput::new(env, &compaction.tree, &compaction.version);
+    let keyspace = PickerInput::new(&compaction.tree, &compaction.version);
     if keyspace.options.is_cold(compaction.output_level, compaction.version.levels().len()) {
         // Cold outputs go to another disk, so they need no space on this one.
         return Some(compaction);
@@ -75,21 +70,21 @@ pub(in crate::lsm) fn fit<E: Env>(
     if room.limit.is_some()
         && let Some(step) = step_into_upper_level(&keyspace, &compaction, busy, room_bytes)
     {
-        return fit(env, step.because(compaction.reason), busy, room);
+        return fit(step.because(compaction.reason), busy, room);
     }
 
     // If there is no smaller step, run it anyway. The outputs may fit once the garbage is dropped.
     let step =
         first_step(&keyspace, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
     if step.is_some() {
-        env.reached("lsm.compaction_divided");
+        hooks::reached("lsm.compaction_divided");
     }
     Some(step.unwrap_or(compaction))
 }
 
 /// Returns false if `compaction` and the running ones could together relocate more blob values than there is room for.
 /// A compaction that runs alone limits itself.
-fn has_room_for_blobs<E: Env>(compaction: &Compaction<E>, busy: &RunningCompactions<E>, room_bytes: u64) -> bool {
+fn has_room_for_blobs(compaction: &Compaction, busy: &RunningCompactions, room_bytes: u64) -> bool {
     let Some(running_bytes) = busy.input_bytes() else { return true };
     let (_, live_blob_bytes, _) = compaction.version.values().sizes();
     let input_bytes = running_bytes + compaction.input_bytes();
@@ -99,7 +94,7 @@ fn has_room_for_blobs<E: Env>(compaction: &Compaction<E>, busy: &RunningCompacti
 }
 
 /// Returns true if merging these small tables would produce one that must be split again.
-fn would_undo_split<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
+fn would_undo_split(merge: &Compaction, room_bytes: u64) -> bool {
     let tables = &merge.inputs[0].1;
     let below = overlapping(merge.tables_below(), tables[0].info().low(), tables[tables.len() - 1].info().high());
     below.len() > 1 && bytes(tables) + bytes(below) > room_bytes
@@ -110,12 +105,12 @@ fn would_undo_split<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
 ///
 /// Under a disk limit, room is short permanently. Splitting level 0 into yet another level each time would soon reach
 /// level 1, where compactions cannot be split.
-fn step_into_upper_level<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    compaction: &Compaction<E>,
-    busy: &RunningCompactions<E>,
+fn step_into_upper_level(
+    keyspace: &PickerInput<'_>,
+    compaction: &Compaction,
+    busy: &RunningCompactions,
     room_bytes: u64,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let [(0, upper), (level, lower)] = &compaction.inputs[..] else { return None };
     if keyspace.options.compaction_style == CompactionStyle::Tiered || level + 1 == keyspace.version.levels().len() {
         return None;
@@ -126,19 +121,18 @@ fn step_into_upper_level<E: Env>(
     if smaller.input_bytes() <= room_bytes { Some(smaller) } else { picker::pick_min_overlap(keyspace, *level, busy) }
 }
 
-fn first_step<E: Env>(
-    keyspace: &PickerInput<'_, E>,
-    compaction: &Compaction<E>,
-    busy: &RunningCompactions<E>,
+fn first_step(
+    keyspace: &PickerInput<'_>,
+    compaction: &Compaction,
+    busy: &RunningCompactions,
     room_bytes: u64,
-) -> Option<Compaction<E>> {
+) -> Option<Compaction> {
     let (level, upper) = &compaction.inputs[0];
     if keyspace.options.compaction_style == CompactionStyle::Tiered || *level == compaction.output_level {
         return None;
     }
 
-    let overlaps_several =
-        |compaction: &Compaction<E>| compaction.inputs.get(1).is_some_and(|(_, lower)| lower.len() > 1);
+    let overlaps_several = |compaction: &Compaction| compaction.inputs.get(1).is_some_and(|(_, lower)| lower.len() > 1);
     if *level > 0 {
         let split = picker::in_place(keyspace, *level, upper, busy)?;
         return overlaps_several(compaction).then_some(Compaction { splits: true, ..split });
@@ -155,7 +149,7 @@ fn first_step<E: Env>(
 }
 
 /// Returns the oldest tables that together fit in `room_bytes`. Always returns at least one.
-fn oldest_within<E: Env>(tables: &[Arc<Table<E>>], room_bytes: u64) -> Vec<Arc<Table<E>>> {
+fn oldest_within(tables: &[Arc<Table>], room_bytes: u64) -> Vec<Arc<Table>> {
     let mut oldest = tables.to_vec();
     oldest.order_by_key(|table| table.info().seq_max);
     while oldest.len() > 1 && bytes(&oldest) > room_bytes {

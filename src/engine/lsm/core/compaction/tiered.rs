@@ -26,7 +26,6 @@ use super::picker::{PickerInput, assert_l0_order, may_move};
 use super::plan::{Compaction, Inputs, Work};
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::table::Table;
@@ -40,16 +39,16 @@ const AMPLIFICATION_PERCENT: u64 = 200;
 const SIZE_RATIO_MAX: u64 = 2;
 
 /// A sorted run.
-struct SortedRun<E: Env> {
+struct SortedRun {
     level: usize,
-    tables: Vec<Arc<Table<E>>>,
+    tables: Vec<Arc<Table>>,
     bytes: u64,
     is_busy: bool,
 }
 
 /// Returns the runs of `version`, newest first.
-fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<SortedRun<E>> {
-    let mut runs: Vec<Inputs<E>> = Vec::new();
+fn runs(version: &Version, busy: &RunningCompactions) -> Vec<SortedRun> {
+    let mut runs: Vec<Inputs> = Vec::new();
     let mut oldest = SeqNum::MAX;
     for table in &version.levels()[0] {
         // Outputs from the same compaction have overlapping sequence number ranges.
@@ -62,7 +61,7 @@ fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<Sorte
 
     let levels = version.levels().iter().enumerate().skip(1).filter(|(_, tables)| !tables.is_empty());
     runs.extend(levels.map(|(level, tables)| (level, tables.clone())));
-    let run = |(level, tables): Inputs<E>| {
+    let run = |(level, tables): Inputs| {
         let is_busy = tables.iter().any(|table| busy.has(table.info().file_no));
         SortedRun { level, bytes: bytes(&tables), is_busy, tables }
     };
@@ -75,7 +74,7 @@ fn runs_max(options: &Options) -> usize {
 }
 
 /// Picks adjacent runs to merge.
-pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+pub(super) fn pick(keyspace: &PickerInput<'_>, busy: &RunningCompactions) -> Option<Compaction> {
     let runs = runs(keyspace.version, busy);
     let merge_width_min = keyspace.options.l0_compaction_files.max(2);
     let runs_max = runs_max(&keyspace.options);
@@ -125,8 +124,8 @@ fn candidates(sizes: &[u64], merge_width_min: usize, runs_max: usize) -> impl It
     is_amplified.then_some(0..sizes.len()).into_iter().chain(similar).chain(too_many)
 }
 
-fn plan_merge<E: Env>(keyspace: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
-    let mut inputs: Vec<Inputs<E>> = Vec::new();
+fn plan_merge(keyspace: &PickerInput<'_>, runs: &[SortedRun], output_level: usize) -> Compaction {
+    let mut inputs: Vec<Inputs> = Vec::new();
     for run in runs {
         match inputs.last_mut().filter(|(level, _)| *level == run.level) {
             Some((_, tables)) => tables.extend(run.tables.iter().cloned()),

@@ -13,14 +13,13 @@
 use super::level_sizes::bytes;
 use super::plan::{Compaction, Work};
 use crate::base::key::{SeqNum, Tag};
-use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::{Table, TableInfo};
 use std::sync::Arc;
 
 /// Returns `compaction` without its untouched tables, or `None` if there are none to skip.
-pub(super) fn skip<E: Env>(compaction: &Compaction<E>) -> Option<Compaction<E>> {
+pub(super) fn skip(compaction: &Compaction) -> Option<Compaction> {
     let [(upper_level, upper), (lower_level, lower)] = &compaction.inputs[..] else { return None };
     let options = compaction.tree.options();
     // Manual compactions and compaction filters are expected to visit every entry in the range.
@@ -36,7 +35,7 @@ pub(super) fn skip<E: Env>(compaction: &Compaction<E>) -> Option<Compaction<E>> 
         return None;
     }
 
-    let is_merged = |table: &&Arc<Table<E>>| !skipped.iter().any(|skipped| Arc::ptr_eq(skipped, table));
+    let is_merged = |table: &&Arc<Table>| !skipped.iter().any(|skipped| Arc::ptr_eq(skipped, table));
     let merged = lower.iter().filter(is_merged).cloned().collect();
     Some(Compaction {
         tree: Arc::clone(&compaction.tree),
@@ -48,7 +47,7 @@ pub(super) fn skip<E: Env>(compaction: &Compaction<E>) -> Option<Compaction<E>> 
 }
 
 /// Returns true if `upper` may have an entry or a range tombstone within the key range of `lower`.
-fn touches<E: Env>(upper: &Arc<Table<E>>, lower: &TableInfo) -> bool {
+fn touches(upper: &Arc<Table>, lower: &TableInfo) -> bool {
     let info = upper.info();
     if !info.meets(lower) {
         return false;

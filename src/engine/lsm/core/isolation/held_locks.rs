@@ -12,9 +12,8 @@ use super::locks::{LockKey, LockTable, Mode};
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
-use crate::env::Env;
 use crate::lsm::versions::tree::Tree;
-use crate::planted;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,19 +35,19 @@ struct UndoRecord {
 }
 
 /// Locks held by a transaction.
-pub(in crate::lsm) struct HeldLocks<E: Env> {
-    table: Arc<LockTable<E>>,
+pub(in crate::lsm) struct HeldLocks {
+    table: Arc<LockTable>,
     number: u64,
     timeout: Duration,
     held: BTreeMap<Arc<LockKey>, HeldLock>,
-    trees: SortedMap<u32, Arc<Tree<E>>>,
+    trees: SortedMap<u32, Arc<Tree>>,
     undo_log: Vec<UndoRecord>,
     has_waited: bool,
     bytes: usize,
 }
 
-impl<E: Env> HeldLocks<E> {
-    pub(in crate::lsm) fn new(table: &Arc<LockTable<E>>, timeout: Duration) -> HeldLocks<E> {
+impl HeldLocks {
+    pub(in crate::lsm) fn new(table: &Arc<LockTable>, timeout: Duration) -> HeldLocks {
         HeldLocks {
             table: Arc::clone(table),
             number: table.number(),
@@ -65,7 +64,7 @@ impl<E: Env> HeldLocks<E> {
     ///
     /// # Errors
     /// Same as [`LockTable::lock`]. The transaction keeps the locks that it already holds.
-    pub(in crate::lsm) fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
+    pub(in crate::lsm) fn lock(&mut self, tree: &Arc<Tree>, key: &[u8], mode: Mode) -> Result<()> {
         let lock_key = LockKey { keyspace: tree.id, key: key.to_vec() };
         let (key, before) = match self.held.get_key_value(&lock_key) {
             Some((_, held)) if held.mode >= mode => return Ok(()),
@@ -105,7 +104,7 @@ impl<E: Env> HeldLocks<E> {
     }
 
     /// Returns the keyspace, key and sequence number for each locked read.
-    pub(in crate::lsm) fn reads(&self) -> impl Iterator<Item = (&Arc<Tree<E>>, &[u8], SeqNum)> {
+    pub(in crate::lsm) fn reads(&self) -> impl Iterator<Item = (&Arc<Tree>, &[u8], SeqNum)> {
         let read = self.held.iter().filter_map(|(key, held)| held.read.map(|seq| (key, seq)));
         read.filter_map(|(key, seq)| self.trees.get(&key.keyspace).map(|tree| (tree, key.key.as_slice(), seq)))
     }
@@ -135,7 +134,7 @@ impl<E: Env> HeldLocks<E> {
                 None => {
                     self.held.remove(&key);
                     self.bytes -= key.key.len() + LOCK_BYTES;
-                    planted!(self.table.env, "txn_rollback_keeps_lock" => continue);
+                    planted!("txn_rollback_keeps_lock" => continue);
                     self.table.unlock(self.number, &key, None);
                 }
             }
@@ -148,7 +147,7 @@ impl<E: Env> HeldLocks<E> {
     }
 }
 
-impl<E: Env> Drop for HeldLocks<E> {
+impl Drop for HeldLocks {
     fn drop(&mut self) {
         for key in self.held.keys() {
             self.table.unlock(self.number, key, None);

@@ -15,9 +15,9 @@ use super::describe_key;
 use crate::base::hash::hash64;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use crate::lsm::versions::tree::Tree;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Env, Mutex, MutexGuard, hooks};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,20 +45,20 @@ pub(in crate::lsm) struct LockKey {
     pub(in crate::lsm) key: Vec<u8>,
 }
 
-struct Waiter<E: Env> {
+struct Waiter {
     transaction: u64,
     mode: Mode,
     /// True if the transaction already holds the lock in shared mode.
     is_upgrade: bool,
-    wake: Arc<Condvar<E>>,
+    wake: Arc<Condvar>,
 }
 
-struct Lock<E: Env> {
+struct Lock {
     holders: Vec<(u64, Mode)>,
-    queue: VecDeque<Waiter<E>>,
+    queue: VecDeque<Waiter>,
 }
 
-impl<E: Env> Lock<E> {
+impl Lock {
     fn held_by(&self, transaction: u64) -> Option<Mode> {
         self.holders.iter().find(|(holder, _)| *holder == transaction).map(|(_, mode)| *mode)
     }
@@ -101,23 +101,23 @@ impl<E: Env> Lock<E> {
 }
 
 /// One hash partition of the lock table.
-type Stripe<E> = BTreeMap<Arc<LockKey>, Lock<E>>;
+type Stripe = BTreeMap<Arc<LockKey>, Lock>;
 
 /// An engine's key locks.
-pub(in crate::lsm) struct LockTable<E: Env> {
-    pub(in crate::lsm) env: E,
-    stripes: Vec<Mutex<E, Stripe<E>>>,
+pub(in crate::lsm) struct LockTable {
+    pub(in crate::lsm) env: Env,
+    stripes: Vec<Mutex<Stripe>>,
     /// The wait-for graph, which maps each transaction to the lock that it most recently waited for.
-    waiting: Mutex<E, SortedMap<u64, Arc<LockKey>>>,
+    waiting: Mutex<SortedMap<u64, Arc<LockKey>>>,
     next_transaction: AtomicU64,
 }
 
-impl<E: Env> LockTable<E> {
-    pub(in crate::lsm) fn new(env: &E) -> LockTable<E> {
+impl LockTable {
+    pub(in crate::lsm) fn new(env: &Env) -> LockTable {
         LockTable {
             env: env.clone(),
-            stripes: (0..STRIPES).map(|_| Mutex::<E, _>::new(BTreeMap::new())).collect(),
-            waiting: Mutex::<E, _>::new(SortedMap::new()),
+            stripes: (0..STRIPES).map(|_| Mutex::new(BTreeMap::new())).collect(),
+            waiting: Mutex::new(SortedMap::new()),
             next_transaction: AtomicU64::new(1),
         }
     }
@@ -127,7 +127,7 @@ impl<E: Env> LockTable<E> {
         self.next_transaction.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn stripe(&self, key: &LockKey) -> MutexGuard<'_, E, Stripe<E>> {
+    fn stripe(&self, key: &LockKey) -> MutexGuard<'_, Stripe> {
         let hash = hash64(&key.key, u64::from(key.keyspace));
         self.stripes[(hash % STRIPES) as usize].lock()
     }
@@ -142,15 +142,15 @@ impl<E: Env> LockTable<E> {
         key: &Arc<LockKey>,
         mode: Mode,
         timeout: Duration,
-        tree: &Tree<E>,
+        tree: &Tree,
     ) -> Result<bool> {
         if self.try_acquire(&mut self.stripe(key), txn, key, mode) {
             return Ok(false);
         }
-        self.env.reached("txn.wait");
+        hooks::reached("txn.wait");
         let deadline = self.env.now().after(timeout);
         let mut waiting = self.waiting.lock();
-        let wake = Arc::new(Condvar::<E>::default());
+        let wake = Arc::new(Condvar::default());
         {
             let mut stripe = self.stripe(key);
             if self.try_acquire(&mut stripe, txn, key, mode) {
@@ -165,7 +165,7 @@ impl<E: Env> LockTable<E> {
             if !cancel_wait(&mut self.stripe(key), txn, key, mode) {
                 return Ok(true);
             }
-            self.env.reached("txn.deadlock");
+            hooks::reached("txn.deadlock");
             let description = describe_key(&key.key, tree);
             return Err(Error::deadlock(format_args!(
                 "{description} is locked by transactions that are waiting for this one; roll back and retry"
@@ -185,27 +185,27 @@ impl<E: Env> LockTable<E> {
     }
 
     #[cold]
-    fn time_out(&self, txn: u64, key: &Arc<LockKey>, mode: Mode, timeout: Duration, tree: &Tree<E>) -> Result<bool> {
+    fn time_out(&self, txn: u64, key: &Arc<LockKey>, mode: Mode, timeout: Duration, tree: &Tree) -> Result<bool> {
         let mut waiting = self.waiting.lock();
         if !cancel_wait(&mut self.stripe(key), txn, key, mode) {
             return Ok(true);
         }
         waiting.remove(&txn);
-        self.env.reached("txn.lock_timeout");
+        hooks::reached("txn.lock_timeout");
         let description = describe_key(&key.key, tree);
         Err(Error::timed_out(format_args!("{description} was locked by another transaction for {timeout:?}")))
     }
 
-    fn try_acquire(&self, stripe: &mut Stripe<E>, txn: u64, key: &Arc<LockKey>, mode: Mode) -> bool {
+    fn try_acquire(&self, stripe: &mut Stripe, txn: u64, key: &Arc<LockKey>, mode: Mode) -> bool {
         let lock =
             stripe.entry(Arc::clone(key)).or_insert_with(|| Lock { holders: Vec::new(), queue: VecDeque::new() });
         let is_upgrade = lock.held_by(txn).is_some();
         let free = lock.is_free(txn, mode) && (is_upgrade || lock.queue.is_empty());
-        planted!(self.env, "txn_lock_not_taken" => let free = true);
-        planted!(self.env, "txn_upgrade_ignores_readers" => let free = free || is_upgrade);
+        planted!("txn_lock_not_taken" => let free = true);
+        planted!("txn_upgrade_ignores_readers" => let free = free || is_upgrade);
         if free {
             if is_upgrade {
-                self.env.reached("txn.upgrade");
+                hooks::reached("txn.upgrade");
             }
             lock.grant(txn, mode);
         }
@@ -214,7 +214,7 @@ impl<E: Env> LockTable<E> {
 
     /// Returns true if `txn`, which must already be in the wait-for graph, is part of a cycle.
     fn would_deadlock(&self, waiting: &SortedMap<u64, Arc<LockKey>>, txn: u64) -> bool {
-        planted!(self.env, "txn_deadlock_unseen" => return false);
+        planted!("txn_deadlock_unseen" => return false);
         let mut seen = SortedSet::new();
         let mut next = vec![txn];
         while let Some(transaction) = next.pop() {
@@ -263,7 +263,7 @@ impl<E: Env> LockTable<E> {
     }
 }
 
-fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, txn: u64, mode: Mode, wake: Arc<Condvar<E>>) {
+fn enqueue(stripe: &mut Stripe, key: &Arc<LockKey>, txn: u64, mode: Mode, wake: Arc<Condvar>) {
     let lock = stripe.get_mut(key).expect("a held lock is in the lock table");
     let is_upgrade = lock.held_by(txn).is_some();
     let index = match is_upgrade {
@@ -273,12 +273,12 @@ fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, txn: u64, mode: M
     lock.queue.insert(index, Waiter { transaction: txn, mode, is_upgrade, wake });
 }
 
-fn holds<E: Env>(stripe: &Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> bool {
+fn holds(stripe: &Stripe, txn: u64, key: &LockKey, mode: Mode) -> bool {
     stripe.get(key).and_then(|lock| lock.held_by(txn)).is_some_and(|held| held >= mode)
 }
 
 /// Removes `txn` from the wait queue. Returns false if it has been granted the lock in the meantime.
-fn cancel_wait<E: Env>(stripe: &mut Stripe<E>, txn: u64, key: &LockKey, mode: Mode) -> bool {
+fn cancel_wait(stripe: &mut Stripe, txn: u64, key: &LockKey, mode: Mode) -> bool {
     if holds(stripe, txn, key, mode) {
         return false;
     }

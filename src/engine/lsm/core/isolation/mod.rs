@@ -15,7 +15,6 @@ pub(in crate::lsm) mod reservations;
 pub(in crate::lsm) mod validation;
 
 use crate::base::Error;
-use crate::env::Env;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::versions::tree::Tree;
 
@@ -23,7 +22,7 @@ use crate::lsm::versions::tree::Tree;
 const SHOWN_BYTES_MAX: usize = 40;
 
 /// Formats a key and its keyspace for an error message, truncating long keys.
-fn describe_key<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
+fn describe_key(key: &[u8], tree: &Tree) -> String {
     let head = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii();
     let suffix = if key.len() > SHOWN_BYTES_MAX { format!("... ({} bytes)", key.len()) } else { String::new() };
     match tree.id {

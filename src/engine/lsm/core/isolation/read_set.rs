@@ -11,10 +11,10 @@ use super::recent_commits::WrittenKeys;
 use super::too_large;
 use crate::base::Result;
 use crate::base::sorted_map::SortedMap;
-use crate::env::{Env, Mutex};
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::versions::db_iter::ReadObserver;
 use crate::lsm::versions::tree::Tree;
+use aidb_env::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -204,8 +204,8 @@ impl Ranges {
 }
 
 /// Everything that a transaction has read.
-pub(in crate::lsm) struct ReadSet<E: Env> {
-    pub(in crate::lsm) trees: SortedMap<u32, (Arc<Tree<E>>, Ranges)>,
+pub(in crate::lsm) struct ReadSet {
+    pub(in crate::lsm) trees: SortedMap<u32, (Arc<Tree>, Ranges)>,
     bytes: usize,
     /// Memory used by the transaction's writes and locks.
     pub(in crate::lsm) beside: usize,
@@ -213,8 +213,8 @@ pub(in crate::lsm) struct ReadSet<E: Env> {
     bytes_max: usize,
 }
 
-impl<E: Env> ReadSet<E> {
-    pub(in crate::lsm) fn new(bytes_max: usize) -> ReadSet<E> {
+impl ReadSet {
+    pub(in crate::lsm) fn new(bytes_max: usize) -> ReadSet {
         ReadSet { trees: SortedMap::new(), bytes: 0, beside: 0, bytes_max }
     }
 
@@ -222,18 +222,18 @@ impl<E: Env> ReadSet<E> {
     ///
     /// # Errors
     /// Fails if the transaction now exceeds its memory limit.
-    pub(in crate::lsm) fn cover(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) -> Result<()> {
+    pub(in crate::lsm) fn cover(&mut self, tree: &Arc<Tree>, low: &[u8], edge: Edge<'_>) -> Result<()> {
         self.add(tree, low, edge);
         self.check(0)
     }
 
     /// Records a point read, without checking the memory limit.
-    pub(in crate::lsm) fn note(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) {
+    pub(in crate::lsm) fn note(&mut self, tree: &Arc<Tree>, key: &[u8]) {
         self.add(tree, key, Edge::Through(key));
     }
 
     /// Adds all reads of `other`, without checking the memory limit.
-    pub(in crate::lsm) fn extend(&mut self, other: &ReadSet<E>) {
+    pub(in crate::lsm) fn extend(&mut self, other: &ReadSet) {
         for (tree, ranges) in other.trees.values() {
             for (low, edge) in ranges.iter() {
                 self.add(tree, low, edge);
@@ -252,7 +252,7 @@ impl<E: Env> ReadSet<E> {
     }
 
     /// Returns true if a key is in both sets.
-    pub(in crate::lsm) fn overlaps(&self, other: &ReadSet<E>) -> bool {
+    pub(in crate::lsm) fn overlaps(&self, other: &ReadSet) -> bool {
         let (smaller, larger) = if self.bytes <= other.bytes { (self, other) } else { (other, self) };
         smaller.trees.values().any(|(tree, ranges)| {
             let Some((_, others)) = larger.trees.get(&tree.id) else { return false };
@@ -260,7 +260,7 @@ impl<E: Env> ReadSet<E> {
         })
     }
 
-    fn add(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) {
+    fn add(&mut self, tree: &Arc<Tree>, low: &[u8], edge: Edge<'_>) {
         let (_, ranges) = self.trees.entry(tree.id).or_insert_with(|| (Arc::clone(tree), Ranges::default()));
         self.bytes -= ranges.bytes;
         ranges.cover(low, edge);
@@ -274,7 +274,7 @@ impl<E: Env> ReadSet<E> {
     }
 
     /// Returns a key in both the read set and `written`, with its keyspace.
-    pub(in crate::lsm) fn find<'a>(&'a self, written: WrittenKeys<'a>) -> Option<(&'a [u8], &'a Tree<E>)> {
+    pub(in crate::lsm) fn find<'a>(&'a self, written: WrittenKeys<'a>) -> Option<(&'a [u8], &'a Tree)> {
         let (tree, ranges) = self.trees.get(&written.keyspace)?;
         let edge = written.end.map_or(Edge::Through(written.key), Edge::of_end);
         ranges.first_between(written.key, edge).map(|key| (key, &**tree))
@@ -286,12 +286,12 @@ impl<E: Env> ReadSet<E> {
 }
 
 /// Adds the key ranges that an iterator scans to a read set.
-pub(in crate::lsm) struct Recorded<E: Env> {
-    pub(in crate::lsm) reads: Arc<Mutex<E, ReadSet<E>>>,
-    pub(in crate::lsm) tree: Arc<Tree<E>>,
+pub(in crate::lsm) struct Recorded {
+    pub(in crate::lsm) reads: Arc<Mutex<ReadSet>>,
+    pub(in crate::lsm) tree: Arc<Tree>,
 }
 
-impl<E: Env> ReadObserver for Recorded<E> {
+impl ReadObserver for Recorded {
     fn record_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
         self.reads.lock().cover(&self.tree, low, edge)
     }

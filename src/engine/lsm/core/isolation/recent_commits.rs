@@ -8,7 +8,6 @@
 //!   older snapshot searches the data instead.
 
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::data::batch::format::Operation;
 use std::collections::VecDeque;
@@ -88,7 +87,7 @@ impl RecentCommits {
             let written = CommittedWrite { seq, keyspace, key: key.to_vec(), end: end.map(<[u8]>::to_vec) };
             self.bytes += written.bytes();
             self.operations.push_back(written);
-            while knobs::RECENT_BYTES_MAX.record(&CurrentEnv, self.bytes > self.bytes_max) {
+            while knobs::RECENT_BYTES_MAX.record(self.bytes > self.bytes_max) {
                 let Some(oldest) = self.operations.pop_front() else { break };
                 self.bytes -= oldest.bytes();
                 self.after = oldest.seq;
@@ -137,7 +136,7 @@ mod tests {
 
     #[test]
     fn reports_how_far_back_the_history_reaches() {
-        let mut recent = RecentCommits::new(SeqNum(10), knobs::RECENT_BYTES_MAX.get(&CurrentEnv));
+        let mut recent = RecentCommits::new(SeqNum(10), knobs::RECENT_BYTES_MAX.get());
         assert_eq!((since(&recent, 9), since(&recent, 10)), (None, Some(vec![])));
         note(&mut recent, 10, &[b"a", b"b"]);
         note(&mut recent, 12, &[b"c"]);
@@ -152,12 +151,12 @@ mod tests {
 
     #[test]
     fn the_oldest_commits_are_evicted() {
-        let mut recent = RecentCommits::new(SeqNum(0), knobs::RECENT_BYTES_MAX.get(&CurrentEnv));
+        let mut recent = RecentCommits::new(SeqNum(0), knobs::RECENT_BYTES_MAX.get());
         let long = vec![7; 1000];
         for before in 0..1000 {
             note(&mut recent, before, &[&long]);
         }
-        assert!(recent.bytes as u64 <= knobs::RECENT_BYTES_MAX.get(&CurrentEnv) && since(&recent, 100).is_none());
+        assert!(recent.bytes as u64 <= knobs::RECENT_BYTES_MAX.get() && since(&recent, 100).is_none());
         assert_eq!(since(&recent, 990).unwrap().len(), 10);
     }
 }

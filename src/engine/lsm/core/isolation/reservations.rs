@@ -16,28 +16,28 @@
 use super::held_locks::HeldLocks;
 use super::read_set::ReadSet;
 use super::recent_commits::WrittenKeys;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, MutexGuard, ThreadMark};
 use crate::lsm::core::commit::CommitQueue;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Mono, MutexGuard, ThreadMark};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The keys that one attempt reserves.
-pub(in crate::lsm) struct ReservedKeys<E: Env> {
+pub(in crate::lsm) struct ReservedKeys {
     /// The transaction's number. Lower ones are older.
     number: u64,
-    keys: ReadSet<E>,
+    keys: ReadSet,
     is_revoked: AtomicBool,
     /// Signaled when the reservation starts, ends or is removed. Used with the commit queue's lock.
-    changed: Condvar<E>,
+    changed: Condvar,
 }
 
-impl<E: Env> ReservedKeys<E> {
-    pub(in crate::lsm) fn new(number: u64, keys: ReadSet<E>) -> Arc<Self> {
-        Arc::new(ReservedKeys { number, keys, is_revoked: AtomicBool::new(false), changed: Condvar::<E>::default() })
+impl ReservedKeys {
+    pub(in crate::lsm) fn new(number: u64, keys: ReadSet) -> Arc<Self> {
+        Arc::new(ReservedKeys { number, keys, is_revoked: AtomicBool::new(false), changed: Condvar::default() })
     }
 
     pub(in crate::lsm) fn is_revoked(&self) -> bool {
@@ -56,16 +56,16 @@ enum Phase {
     Ended,
 }
 
-struct Slot<E: Env> {
-    reserved: Arc<ReservedKeys<E>>,
+struct Slot {
+    reserved: Arc<ReservedKeys>,
     phase: Phase,
     waiting_commits: usize,
 }
 
 /// The reservations of an engine, oldest first.
-pub(in crate::lsm) struct Reservations<E: Env>(Vec<Slot<E>>);
+pub(in crate::lsm) struct Reservations(Vec<Slot>);
 
-impl<E: Env> Reservations<E> {
+impl Reservations {
     pub(in crate::lsm) fn new() -> Self {
         Reservations(Vec::new())
     }
@@ -74,26 +74,26 @@ impl<E: Env> Reservations<E> {
         self.0.is_empty()
     }
 
-    fn find(&mut self, reserved: &Arc<ReservedKeys<E>>) -> Option<&mut Slot<E>> {
+    fn find(&mut self, reserved: &Arc<ReservedKeys>) -> Option<&mut Slot> {
         self.0.iter_mut().find(|slot| Arc::ptr_eq(&slot.reserved, reserved))
     }
 
     /// Returns a reservation that has to end before `reserved` can start. It prefers the next older one, so that
     /// waiters form a chain and each turn wakes only the next.
-    fn ahead_of(&self, reserved: &ReservedKeys<E>) -> Option<&Slot<E>> {
+    fn ahead_of(&self, reserved: &ReservedKeys) -> Option<&Slot> {
         let (older, others) = self.0.split_at(self.0.partition_point(|slot| slot.reserved.number < reserved.number));
         let started = others.iter().filter(|slot| slot.phase != Phase::Queued);
         older.iter().rev().chain(started).find(|slot| slot.reserved.keys.overlaps(&reserved.keys))
     }
 
     /// Returns an active reservation with a number below `before` that holds up `batch`.
-    fn blocking(&mut self, batch: &WriteBatch, before: u64) -> Option<&mut Slot<E>> {
+    fn blocking(&mut self, batch: &WriteBatch, before: u64) -> Option<&mut Slot> {
         let mut active = self.0.iter_mut().filter(|slot| matches!(slot.phase, Phase::Active { .. }));
         active.find(|slot| slot.reserved.number < before && slot.reserved.is_written_by(batch))
     }
 
     /// Ends `reserved`, and removes it unless commits have yet to wake up from it.
-    fn end(&mut self, reserved: &Arc<ReservedKeys<E>>) {
+    fn end(&mut self, reserved: &Arc<ReservedKeys>) {
         let Some(at) = self.0.iter().position(|slot| Arc::ptr_eq(&slot.reserved, reserved)) else { return };
         let previous = std::mem::replace(&mut self.0[at].phase, Phase::Ended);
         if self.0[at].waiting_commits == 0 {
@@ -106,27 +106,27 @@ impl<E: Env> Reservations<E> {
 }
 
 /// Ends a reservation when it is dropped, which must happen on the thread that acquired it.
-pub(in crate::lsm) struct ReservationGuard<'a, E: Env> {
-    core: &'a Core<E>,
-    reserved: Arc<ReservedKeys<E>>,
-    _mark: ThreadMark<'a, E>,
+pub(in crate::lsm) struct ReservationGuard<'a> {
+    core: &'a Core,
+    reserved: Arc<ReservedKeys>,
+    _mark: ThreadMark,
 }
 
-impl<E: Env> Drop for ReservationGuard<'_, E> {
+impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
         self.core.queue.lock().reservations.end(&self.reserved);
     }
 }
 
 /// What a transaction holds until its commit is visible.
-pub(in crate::lsm) struct Committer<'a, E: Env> {
-    pub(in crate::lsm) locks: Option<HeldLocks<E>>,
-    pub(in crate::lsm) reservation: Option<ReservationGuard<'a, E>>,
+pub(in crate::lsm) struct Committer<'a> {
+    pub(in crate::lsm) locks: Option<HeldLocks>,
+    pub(in crate::lsm) reservation: Option<ReservationGuard<'a>>,
     /// Whether a conflict leads to another attempt, instead of being returned to the application.
     pub(in crate::lsm) is_retried: bool,
 }
 
-impl<E: Env> Committer<'_, E> {
+impl Committer<'_> {
     /// Makes sure that a wait does not cause lock timeouts in other transactions. Returns how long it may last.
     fn prepare_to_wait(&mut self) -> Option<Duration> {
         if self.is_retried {
@@ -137,14 +137,10 @@ impl<E: Env> Committer<'_, E> {
     }
 }
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Waits for its turn, and reserves the keys for at most `duration`. All earlier commits are then visible.
-    pub(in crate::lsm) fn reserve(
-        &self,
-        reserved: Arc<ReservedKeys<E>>,
-        duration: Duration,
-    ) -> ReservationGuard<'_, E> {
-        let guard = ReservationGuard { core: self, reserved, _mark: ThreadMark::set(&self.env, self.reserving_mark()) };
+    pub(in crate::lsm) fn reserve(&self, reserved: Arc<ReservedKeys>, duration: Duration) -> ReservationGuard<'_> {
+        let guard = ReservationGuard { core: self, reserved, _mark: ThreadMark::set(self.reserving_mark()) };
         let reserved = &guard.reserved;
         let mut queue = self.queue.lock();
         let slots = &mut queue.reservations.0;
@@ -175,15 +171,15 @@ impl<E: Env> Core<E> {
     #[inline(never)]
     pub(in crate::lsm) fn wait_for_reservations(
         &self,
-        queue: &mut MutexGuard<'_, E, CommitQueue<E>>,
+        queue: &mut MutexGuard<'_, CommitQueue>,
         batch: &WriteBatch,
-        mut committer: Option<&mut Committer<'_, E>>,
+        mut committer: Option<&mut Committer<'_>>,
     ) {
-        planted!(self.env, "txn_reservation_ignored" => return);
+        planted!("txn_reservation_ignored" => return);
         let before = match committer.as_ref().and_then(|committer| committer.reservation.as_ref()) {
             Some(own) => own.reserved.number,
             // A closure that draws an ID or opens a map would be waiting for itself.
-            None if ThreadMark::is_set(&self.env, self.reserving_mark()) => return,
+            None if ThreadMark::is_set(self.reserving_mark()) => return,
             None => self.locks.number(),
         };
 
@@ -200,12 +196,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Waits while `reserved` is active. Revokes it at its deadline or at `limit`, whichever comes first.
-    fn wait_for_end(
-        &self,
-        queue: &mut MutexGuard<'_, E, CommitQueue<E>>,
-        reserved: &Arc<ReservedKeys<E>>,
-        limit: Option<Mono>,
-    ) {
+    fn wait_for_end(&self, queue: &mut MutexGuard<'_, CommitQueue>, reserved: &Arc<ReservedKeys>, limit: Option<Mono>) {
         while let Some(Phase::Active { deadline }) = queue.reservations.find(reserved).map(|slot| slot.phase) {
             let remaining = limit.map_or(deadline, |limit| limit.min(deadline)).since(self.env.now());
             if remaining.is_zero() {

@@ -26,7 +26,6 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::core::isolation::held_locks::HeldLocks;
 use crate::lsm::core::isolation::read_set::ReadSet;
 use crate::lsm::core::isolation::recent_commits::{RecentCommits, WrittenKeys};
@@ -38,35 +37,36 @@ use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{LevelIterator, SuperVersion};
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// A commit precondition: nothing that the transaction read may have changed.
-pub(in crate::lsm) struct Validation<E: Env> {
-    reads: ReadSet<E>,
+pub(in crate::lsm) struct Validation {
+    reads: ReadSet,
     /// The reads are known to be unchanged up to this sequence number.
     since: SeqNum,
 }
 
-impl<E: Env> Validation<E> {
+impl Validation {
     /// Runs the first validation pass, which checks `reads` (taken at `since`) and all locked reads against every
     /// visible commit.
     ///
     /// # Errors
     /// Returns [`Conflict`](crate::ErrorKind::Conflict), or any error from reading a table.
     pub(in crate::lsm) fn new(
-        core: &Core<E>,
-        reads: ReadSet<E>,
+        core: &Core,
+        reads: ReadSet,
         since: SeqNum,
-        locks: Option<&HeldLocks<E>>,
-    ) -> Result<Validation<E>> {
+        locks: Option<&HeldLocks>,
+    ) -> Result<Validation> {
         let mut check = Validation { reads, since };
         // Load this before the super-versions, so that they contain all commits up to it.
         let now = core.visible();
         check.check_not_dropped()?;
         check.run(core)?;
         for (tree, key, since) in locks.into_iter().concat_map(HeldLocks::reads) {
-            planted!(core.env, "txn_validation_skipped" => {
+            planted!("txn_validation_skipped" => {
                 check.reads.note(tree, key);
                 continue;
             });
@@ -84,15 +84,15 @@ impl<E: Env> Validation<E> {
     }
 
     /// Runs the second validation pass. Only the leader calls this, so the result is final.
-    pub(in crate::lsm) fn revalidate(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
-        core.pipeline.drain(&core.env);
+    pub(in crate::lsm) fn revalidate(&self, core: &Core, recent: &RecentCommits) -> Result<()> {
+        core.pipeline.drain();
         self.check_not_dropped()?;
-        planted!(core.env, "txn_validation_skipped" => return Ok(()));
-        planted!(core.env, "txn_second_check_skipped" => return Ok(()));
+        planted!("txn_validation_skipped" => return Ok(()));
+        planted!("txn_second_check_skipped" => return Ok(()));
         match recent.since(self.since) {
             Some(written) => self.check_writes(core, "txn.conflict_recent", written),
             None => {
-                planted!(core.env, "txn_recent_cut_unseen" => return Ok(()));
+                planted!("txn_recent_cut_unseen" => return Ok(()));
                 self.run(core)
             }
         }
@@ -106,8 +106,8 @@ impl<E: Env> Validation<E> {
         Ok(())
     }
 
-    fn run(&self, core: &Core<E>) -> Result<()> {
-        planted!(core.env, "txn_validation_skipped" => return Ok(()));
+    fn run(&self, core: &Core) -> Result<()> {
+        planted!("txn_validation_skipped" => return Ok(()));
         if core.visible() == self.since {
             return Ok(());
         }
@@ -126,25 +126,21 @@ impl<E: Env> Validation<E> {
     }
 
     /// Fails if any of `batches`, which commit earlier in the same group, writes to the read set.
-    pub(in crate::lsm) fn against<'a>(
-        &self,
-        core: &Core<E>,
-        batches: impl Iterator<Item = &'a WriteBatch>,
-    ) -> Result<()> {
-        planted!(core.env, "txn_group_unchecked" => return Ok(()));
+    pub(in crate::lsm) fn against<'a>(&self, core: &Core, batches: impl Iterator<Item = &'a WriteBatch>) -> Result<()> {
+        planted!("txn_group_unchecked" => return Ok(()));
         let operations = batches.concat_map(WriteBatch::iter);
         self.check_writes(core, "txn.conflict_group", operations.map(|operation| WrittenKeys::by(&operation)))
     }
 
     fn check_writes<'a>(
         &self,
-        core: &Core<E>,
+        core: &Core,
         coverage_point: &'static str,
         mut written: impl Iterator<Item = WrittenKeys<'a>>,
     ) -> Result<()> {
         match written.find_map(|written| self.reads.find(written)) {
             Some((key, tree)) => {
-                core.env.reached(coverage_point);
+                hooks::reached(coverage_point);
                 Err(conflict(core, key, tree))
             }
             None => Ok(()),
@@ -153,31 +149,31 @@ impl<E: Env> Validation<E> {
 }
 
 /// Searches one keyspace for writes after `since`.
-struct ChangeScan<'a, E: Env> {
-    core: &'a Core<E>,
-    tree: &'a Tree<E>,
-    current: Arc<SuperVersion<E>>,
+struct ChangeScan<'a> {
+    core: &'a Core,
+    tree: &'a Tree,
+    current: Arc<SuperVersion>,
     since: SeqNum,
 }
 
-impl<E: Env> ChangeScan<'_, E> {
+impl ChangeScan<'_> {
     fn check_key(&self, key: &[u8]) -> Result<()> {
         if self.newest(key)? > self.since {
-            self.core.env.reached("txn.conflict_key");
+            hooks::reached("txn.conflict_key");
             return Err(conflict(self.core, key, self.tree));
         }
         Ok(())
     }
 
     fn check_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
-        planted!(self.core.env, "txn_ranges_unchecked" => return Ok(()));
+        planted!("txn_ranges_unchecked" => return Ok(()));
         let in_memory = self.memtables().concat_map(AnyMemtable::ranges);
         let in_tables = self.tables().filter_map(|(_, table)| table.ranges()).cloned();
         let is_deleted = in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since);
-        planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);
+        planted!("txn_range_deletes_unchecked" => let is_deleted = false);
         let mut lost = self.tables().concat_map(|(_, table)| table.lost());
         if is_deleted || lost.any(|lost| lost.seq_max > self.since && lost.overlaps(low, edge)) {
-            self.core.env.reached("txn.conflict_range");
+            hooks::reached("txn.conflict_range");
             return Err(conflict(self.core, low, self.tree));
         }
 
@@ -185,7 +181,7 @@ impl<E: Env> ChangeScan<'_, E> {
         iter.seek(low, Tag::seek(SeqNum::MAX))?;
         while iter.valid() && edge.holds(iter.key()) {
             if iter.tag().seq() > self.since {
-                self.core.env.reached("txn.conflict_range");
+                hooks::reached("txn.conflict_range");
                 return Err(conflict(self.core, iter.key(), self.tree));
             }
             iter.next()?;
@@ -197,7 +193,7 @@ impl<E: Env> ChangeScan<'_, E> {
     /// newer than `since`, and returns 0 if they have nothing.
     fn newest(&self, key: &[u8]) -> Result<SeqNum> {
         let covered_at = SeqNum::MAX;
-        planted!(self.core.env, "txn_range_deletes_unchecked" => let covered_at = SeqNum(0));
+        planted!("txn_range_deletes_unchecked" => let covered_at = SeqNum(0));
         for memtable in self.memtables() {
             let entry = memtable.get(key, SeqNum::MAX).map_or(SeqNum(0), |(tag, _)| tag.seq());
             let newest = entry.max(memtable.cover(key, covered_at));
@@ -220,7 +216,7 @@ impl<E: Env> ChangeScan<'_, E> {
     /// Returns a cursor from `low` to `edge` over the sources that may hold entries newer than `since`.
     fn newer_entries(&self, low: &[u8], edge: Edge<'_>) -> MergingIterator {
         let mut children: Vec<Box<dyn InternalIterator>> = self.memtables().map(AnyMemtable::iter).collect();
-        let mut lower: SortedMap<usize, Vec<Arc<Table<E>>>> = SortedMap::new();
+        let mut lower: SortedMap<usize, Vec<Arc<Table>>> = SortedMap::new();
         let overlaps = |info: &TableInfo| edge.holds(info.low()) && info.reaches(low);
         for (level, table) in self.tables().filter(|(_, table)| overlaps(table.info())) {
             match level {
@@ -243,15 +239,15 @@ impl<E: Env> ChangeScan<'_, E> {
 
     /// Returns the tables that hold entries newer than `since`, with their level. For any one key the newest table
     /// comes first.
-    fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+    fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
         let since = self.since;
-        planted!(self.core.env, "txn_tables_unchecked" => let since = SeqNum::MAX);
+        planted!("txn_tables_unchecked" => let since = SeqNum::MAX);
         self.current.version.tables().filter(move |(_, table)| table.info().seq_max > since)
     }
 }
 
 /// Counts a conflict, and returns its error.
-fn conflict<E: Env>(core: &Core<E>, key: &[u8], tree: &Tree<E>) -> Error {
+fn conflict(core: &Core, key: &[u8], tree: &Tree) -> Error {
     core.counters.transaction_conflicts.add(1);
     Error::conflict(format_args!("{} was read by this transaction and modified by another", describe_key(key, tree)))
 }

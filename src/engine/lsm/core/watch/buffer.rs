@@ -1,7 +1,6 @@
 //! [`ChangeBuffer`]: a queue of captured operations that needs no allocation for small ones.
 
 use crate::base::key::{SeqNum, ValueKind};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl;
@@ -90,7 +89,7 @@ impl ChangeBuffer {
             kind,
         });
         self.inline.extend_from_slice(key);
-        if !knobs::WATCH_SHARED_BYTES_MIN.is_reached(&CurrentEnv, value.len()) {
+        if !knobs::WATCH_SHARED_BYTES_MIN.is_reached(value.len()) {
             self.inline.extend_from_slice(value);
         } else {
             self.shared.push_back(shared.get_or_insert_with(|| Bytes::copy_from_slice(value)).clone());
@@ -129,7 +128,7 @@ impl ChangeBuffer {
         self.headers_read += 1;
         self.inline_read += key_len;
 
-        let value = if value_len < knobs::WATCH_SHARED_BYTES_MIN.get(&CurrentEnv) {
+        let value = if value_len < knobs::WATCH_SHARED_BYTES_MIN.get() {
             self.inline_read += value_len;
             &rest[..value_len]
         } else {
@@ -151,7 +150,7 @@ impl ChangeBuffer {
     /// Frees the memory that a burst has left in an empty buffer.
     pub(super) fn shrink(&mut self) {
         let bytes = self.inline.capacity() + self.headers.capacity() * size_of::<Header>();
-        if self.headers.is_empty() && knobs::WATCH_IDLE_BYTES_MAX.is_exceeded(&CurrentEnv, bytes) {
+        if self.headers.is_empty() && knobs::WATCH_IDLE_BYTES_MAX.is_exceeded(bytes) {
             *self = ChangeBuffer::default();
         }
     }

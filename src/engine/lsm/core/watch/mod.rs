@@ -35,11 +35,10 @@ pub(in crate::lsm) use timer::ExpiryTimer;
 use super::state::Core;
 use crate::base::Error;
 use crate::base::key::SeqNum;
-use crate::env::Env;
 use crate::lsm::data::batch::WriteBatch;
-use crate::planted;
+use aidb_env::planted;
 
-impl<E: Env> Core<E> {
+impl Core {
     /// Captures a commit group that follows `seq`. Only the leader calls this.
     #[inline(never)]
     pub(super) fn capture_changes<'a>(&self, mut seq: SeqNum, batches: impl Iterator<Item = &'a WriteBatch>) {
@@ -48,7 +47,7 @@ impl<E: Env> Core<E> {
             seq.0 += batch.len() as u64;
             let clock_skew = if batch.expires() { self.clock.skew(&self.env).unwrap_or(0) } else { 0 };
             self.watches.capture(batch, seq, (time, clock_skew), self.releasable());
-            planted!(self.env, "watch_lag_unreported" => self.watches.forget_lag());
+            planted!("watch_lag_unreported" => self.watches.forget_lag());
         }
     }
 
@@ -70,7 +69,7 @@ impl<E: Env> Core<E> {
     }
 
     fn releasable(&self) -> SeqNum {
-        planted!(self.env, "watch_before_sync" => return self.visible());
+        planted!("watch_before_sync" => return self.visible());
         self.pending_syncs.limit(self.visible())
     }
 }

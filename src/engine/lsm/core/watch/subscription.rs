@@ -6,7 +6,6 @@ use super::registry::{WatchEnd, Watches};
 use super::timer::Timer;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::core::state::Core;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use std::sync::Arc;
@@ -45,7 +44,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// Subscribes to the commits after `seq`. The caller must be the commit leader.
-    pub(in crate::lsm) fn new<E: Env>(core: &Core<E>, keyspace: u32, bounds: Bounds, seq: SeqNum) -> Subscription {
+    pub(in crate::lsm) fn new(core: &Core, keyspace: u32, bounds: Bounds, seq: SeqNum) -> Subscription {
         let id = core.watches.subscribe(keyspace, bounds);
         Subscription {
             watches: Arc::clone(&core.watches),

@@ -5,8 +5,8 @@
 
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::lsm::data::ttl::Clock;
+use aidb_env::{Condvar, Env, Mutex, threads};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -23,12 +23,12 @@ pub(super) trait Timer: Send + Sync {
     fn set_alarm(self: Arc<Self>, id: usize, alarm: Option<(u64, Waker)>) -> Result<()>;
 }
 
-pub(in crate::lsm) struct ExpiryTimer<E: Env> {
-    env: E,
+pub(in crate::lsm) struct ExpiryTimer {
+    env: Env,
     clock: Arc<Clock>,
     alarms: parking_lot::Mutex<Alarms>,
-    has_news: Mutex<E, bool>,
-    news: Condvar<E>,
+    has_news: Mutex<bool>,
+    news: Condvar,
 }
 
 #[derive(Default)]
@@ -39,9 +39,9 @@ struct Alarms {
     next_check: Option<u64>,
 }
 
-impl<E: Env> ExpiryTimer<E> {
-    pub(in crate::lsm) fn new(env: E, clock: Arc<Clock>) -> Self {
-        let (has_news, news) = (Mutex::<E, _>::new(false), Condvar::<E>::default());
+impl ExpiryTimer {
+    pub(in crate::lsm) fn new(env: Env, clock: Arc<Clock>) -> Self {
+        let (has_news, news) = (Mutex::new(false), Condvar::default());
         ExpiryTimer { env, clock, alarms: parking_lot::Mutex::default(), has_news, news }
     }
 
@@ -74,9 +74,9 @@ impl<E: Env> ExpiryTimer<E> {
     }
 }
 
-impl<E: Env> Timer for ExpiryTimer<E> {
+impl Timer for ExpiryTimer {
     fn now(&self) -> u64 {
-        if self.env.may_block() { self.clock.now(&self.env) } else { self.alarms.lock().last_reading }
+        if threads::may_block() { self.clock.now(&self.env) } else { self.alarms.lock().last_reading }
     }
 
     fn set_alarm(self: Arc<Self>, id: usize, alarm: Option<(u64, Waker)>) -> Result<()> {
@@ -101,7 +101,7 @@ impl<E: Env> Timer for ExpiryTimer<E> {
         let started = match (is_news, is_running) {
             (false, _) => Ok(()),
             (true, false) => self.env.spawn_blocking(Box::new(move || timer.run())),
-            (true, true) if self.env.may_block() => {
+            (true, true) if threads::may_block() => {
                 self.notify();
                 Ok(())
             }

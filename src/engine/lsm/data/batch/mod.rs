@@ -1,6 +1,6 @@
 //! [`WriteBatch`]: operations that commit together, in one log record, or not at all.
 //!
-//! The user builds a batch on any thread and passes it to [`Engine::write`](crate::lsm::Engine::write), which copies
+//! The user builds a batch on any thread and passes it to [`DB::write`](crate::lsm::DB::write), which copies
 //! its bytes into the log unchanged. Building a batch never fails. If a key or value exceeds the limits of
 //! [`crate::base::limits`], the write is refused.
 
@@ -85,7 +85,7 @@ impl WriteBatch {
     }
 
     /// Sets `key` to `value`, which expires `ttl` after the commit; see
-    /// [`Engine::put_with_ttl`](crate::lsm::Engine::put_with_ttl).
+    /// [`DB::put_with_ttl`](crate::lsm::DB::put_with_ttl).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
         let value = ttl::format::encode(ttl, value.as_ref());
         let keyspace = DEFAULT_KEYSPACE;
@@ -93,7 +93,7 @@ impl WriteBatch {
         self.push(Operation { keyspace, kind, key: key.as_ref(), value: &value });
     }
 
-    /// Merges `operand` onto the value of `key`; see [`Engine::merge`](crate::lsm::Engine::merge).
+    /// Merges `operand` onto the value of `key`; see [`DB::merge`](crate::lsm::DB::merge).
     pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
         let key = key.as_ref();
         let value = operand.as_ref();

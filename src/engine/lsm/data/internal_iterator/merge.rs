@@ -21,7 +21,6 @@
 use super::InternalIterator;
 use crate::base::key::{Tag, same};
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::data::table::LostRange;
 use crate::lsm::data::table::format::{common_len, head_behind};
@@ -328,9 +327,7 @@ impl MergingIterator {
                 self.heap.swap_remove(0);
             }
             Some((_, tag)) if is_alone => self.heap[0].tag = tag,
-            Some(entry)
-                if self.has_prefix(entry.0) && !knobs::MERGE_TIES_MAX.is_reached(&CurrentEnv, self.ties.get()) =>
-            {
+            Some(entry) if self.has_prefix(entry.0) && !knobs::MERGE_TIES_MAX.is_reached(self.ties.get()) => {
                 self.heap[0] = HeapEntry::new(current, entry, self.prefix.len());
             }
             Some((_, tag)) => {

@@ -627,9 +627,9 @@ pub fn decode_current(bytes: &[u8]) -> Result<u64, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
     use crate::lsm::data::values::ValueUse;
     use crate::lsm::files::crypt::{FileKind, KeyRing};
+    use aidb_env::Env;
     use proptest::prelude::*;
 
     fn edit(number: u64) -> VersionEdit {
@@ -693,7 +693,7 @@ mod tests {
     fn with_keys(check: impl Fn(Option<&FileKey>)) {
         check(None);
         let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
-        check(FileKey::create(&StdEnv, Some(&ring), FileKind::Manifest, 5).as_ref());
+        check(FileKey::create(&Env::current(), Some(&ring), FileKind::Manifest, 5).as_ref());
     }
 
     #[test]

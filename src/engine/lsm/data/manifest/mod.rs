@@ -16,25 +16,24 @@ pub mod format;
 use self::format::{VersionEdit, decode_current, decode_file, encode_current, encode_file, key_header, put_record};
 use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::disk::deleted_error;
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
 use crate::log::Lsn;
 use crate::lsm::config::knobs;
 use crate::lsm::files::cold;
 use crate::lsm::files::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::files::file_names::{CURRENT, manifest_name};
 use crate::lsm::files::gate::Mark;
-use crate::planted;
+use aidb_env::disk::deleted_error;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind, hooks, read_file, settle_full, write_beside};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The MANIFEST to which edits are appended.
-pub(in crate::lsm) struct Manifest<E: Env> {
-    env: E,
+pub(in crate::lsm) struct Manifest {
+    env: Env,
     path: PathBuf,
     file_no: u64,
-    file: <E::Disk as Disk>::File,
+    file: File,
     key: Option<FileKey>,
     end: u64,
     /// File length, including the zero padding after `end`.
@@ -55,23 +54,23 @@ pub(in crate::lsm) struct Manifest<E: Env> {
 }
 
 /// A complete MANIFEST that is not current yet.
-pub(in crate::lsm) struct PendingManifest<E: Env> {
-    manifest: Manifest<E>,
+pub(in crate::lsm) struct PendingManifest {
+    manifest: Manifest,
     dir: PathBuf,
     /// The file that will replace `CURRENT`.
     current: PathBuf,
 }
 
-impl<E: Env> Manifest<E> {
+impl Manifest {
     /// Creates MANIFEST `file_no` durably, with `state` as its first record, and points `CURRENT` to it. Encrypts it
     /// with the current key of `keys`.
     pub(in crate::lsm) fn create(
-        env: &E,
+        env: &Env,
         dir: &Path,
         file_no: u64,
         state: &VersionEdit,
         keys: Option<&KeyRing>,
-    ) -> Result<Manifest<E>> {
+    ) -> Result<Manifest> {
         Manifest::prepare(env, dir, file_no, state, keys)?.make_current()
     }
 
@@ -80,12 +79,12 @@ impl<E: Env> Manifest<E> {
     /// # Errors
     /// The previous MANIFEST stays current.
     pub(in crate::lsm) fn prepare(
-        env: &E,
+        env: &Env,
         dir: &Path,
         file_no: u64,
         state: &VersionEdit,
         keys: Option<&KeyRing>,
-    ) -> Result<PendingManifest<E>> {
+    ) -> Result<PendingManifest> {
         // The explanation also preserves the marker if the MANIFEST is lost, but a repair then replaces the WAL.
         if let Some(marker) = state.mark.as_ref().and_then(Mark::without_compact_wal) {
             cold::explain_marker(env, dir, &marker);
@@ -95,7 +94,7 @@ impl<E: Env> Manifest<E> {
         let file = env.disk().open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
         let key = FileKey::create(env, keys, FileKind::Manifest, file_no);
         let bytes = encode_file(file_no, state, key.as_ref());
-        let current = write_and_sync(env, &path, &file, &bytes).and_then(|()| {
+        let current = write_and_sync(&path, &file, &bytes).and_then(|()| {
             let current = dir.join(CURRENT);
             let written = write_beside(env.disk(), &current, encode_current(file_no).as_bytes(), |_| Ok(()));
             let current = written.map_err(|error| Error::io("replace", &current, error))?;
@@ -142,12 +141,12 @@ impl<E: Env> Manifest<E> {
     /// so that reading it again shows that. Eviction is best effort, so no file may be deleted and no commit logged on
     /// the basis of this MANIFEST.
     pub(in crate::lsm) fn inherit(
-        env: &E,
+        env: &Env,
         dir: &Path,
         file_no: u64,
         (position, settled): ((SeqNum, Lsn), Option<SeqNum>),
         mut orphans: Vec<PathBuf>,
-    ) -> Result<Manifest<E>> {
+    ) -> Result<Manifest> {
         let path = dir.join(manifest_name(file_no));
         let file = env.disk().open(&path, OpenMode::ReadWrite).map_err(|error| Error::io("open", &path, error))?;
         // The earlier process may have crashed before syncing. Readers must not see an edit that a power loss could
@@ -191,8 +190,7 @@ impl<E: Env> Manifest<E> {
     /// rewrite on every edit when the state alone exceeds the limit.
     pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
         self.end > bytes_max
-            && (!knobs::MANIFEST_BYTES_CHEAP.is_reached(&CurrentEnv, self.initial_end)
-                || self.end >= 2 * self.initial_end)
+            && (!knobs::MANIFEST_BYTES_CHEAP.is_reached(self.initial_end) || self.end >= 2 * self.initial_end)
     }
 
     /// Appends `edit` and syncs it.
@@ -226,12 +224,12 @@ impl<E: Env> Manifest<E> {
     /// Appends a record. An out-of-space error is ignored if the entire record reached the file anyway.
     fn write_record(&self, bytes: &[u8]) -> std::io::Result<()> {
         let written = self.file.write_at(bytes, self.end);
-        planted!(self.env, "manifest_refused_edit_whole" => return written);
+        planted!("manifest_refused_edit_whole" => return written);
         settle_full(&self.file, bytes, self.end, written)
     }
 
     fn sync_records(&self) -> std::io::Result<()> {
-        planted!(self.env, "manifest_not_synced" => return Ok(()));
+        planted!("manifest_not_synced" => return Ok(()));
         self.file.sync(SyncKind::Data)?;
         self.check_file()
     }
@@ -258,7 +256,7 @@ impl<E: Env> Manifest<E> {
     pub(in crate::lsm) fn make_room(&mut self, bytes: u64) -> Result<()> {
         let end = self.end + bytes;
         if end > self.file_bytes {
-            write_zeros(&self.file, self.file_bytes, end).map_err(|error| self.on_write_error("write", error))?;
+            self.file.write_zeros(self.file_bytes, end).map_err(|error| self.on_write_error("write", error))?;
             self.file_bytes = end;
         }
         Ok(())
@@ -316,41 +314,41 @@ impl<E: Env> Manifest<E> {
     }
 }
 
-impl<E: Env> PendingManifest<E> {
+impl PendingManifest {
     /// Points `CURRENT` to this MANIFEST, durably.
     ///
     /// # Errors
     /// Until the directory is opened again, it is unknown which MANIFEST is current.
-    pub(in crate::lsm) fn make_current(self) -> Result<Manifest<E>> {
+    pub(in crate::lsm) fn make_current(self) -> Result<Manifest> {
         let PendingManifest { manifest, dir, current } = self;
         let path = dir.join(CURRENT);
         manifest.env.disk().rename(&current, &path).map_err(|error| Error::io("replace", &path, error))?;
-        planted!(manifest.env, "current_rename_without_dir_sync" => return Ok(manifest));
+        planted!("current_rename_without_dir_sync" => return Ok(manifest));
         sync_dir(&manifest.env, &dir)?;
         Ok(manifest)
     }
 }
 
-fn sync_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
+fn sync_dir(env: &Env, dir: &Path) -> Result<()> {
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
 /// Writes and syncs the contents of the new file at `path`.
-fn write_and_sync<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, bytes: &[u8]) -> Result<()> {
+fn write_and_sync(path: &Path, file: &File, bytes: &[u8]) -> Result<()> {
     file.write_at(bytes, 0).map_err(|error| Error::io("write", path, error))?;
-    planted!(env, "manifest_not_synced" => return Ok(()));
+    planted!("manifest_not_synced" => return Ok(()));
     file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))
 }
 
 /// Returns the file number that `CURRENT` points to.
-pub(in crate::lsm) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
+pub(in crate::lsm) fn read_current(env: &Env, dir: &Path) -> Result<u64> {
     let path = dir.join(CURRENT);
     let bytes = read_file(env.disk(), &path).map_err(|error| Error::read(&path, error))?;
     decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
 }
 
 /// Returns true if MANIFEST `file_no` is still current and nothing has been appended at `end`.
-pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): (u64, u64)) -> bool {
+pub(in crate::lsm) fn is_unchanged(env: &Env, dir: &Path, (file_no, end): (u64, u64)) -> bool {
     let mut next = [0; 16];
     let mut read = || {
         let file = env.disk().open(&dir.join(manifest_name(file_no)), OpenMode::Read)?;
@@ -362,8 +360,8 @@ pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): 
 
 /// Reads MANIFEST `file_no`, returning its edits and the offset where they end. If the file is encrypted, `keys` must
 /// contain its key.
-pub(in crate::lsm) fn read_manifest<E: Env>(
-    env: &E,
+pub(in crate::lsm) fn read_manifest(
+    env: &Env,
     dir: &Path,
     file_no: u64,
     keys: Option<&KeyRing>,
@@ -375,7 +373,7 @@ pub(in crate::lsm) fn read_manifest<E: Env>(
     })?;
     let (edits, end) = decode(&bytes, file_no, keys, &path)?;
     if end < bytes.len() as u64 {
-        env.reached("lsm.manifest_torn_tail");
+        hooks::reached("lsm.manifest_torn_tail");
     }
     Ok((edits, end))
 }

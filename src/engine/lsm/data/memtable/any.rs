@@ -8,10 +8,9 @@ use super::delete_runs::DeleteRuns;
 use super::filter::MemtableFilter;
 use super::{ChunkPool, NewEntry, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::Env;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, MemoryRanges, RangeTombstones, Rewritten};
-use crate::planted;
+use aidb_env::planted;
 use std::sync::{Arc, Weak};
 
 /// Bugs that the simulator can switch on in a memtable.
@@ -48,21 +47,21 @@ enum Entries {
 
 impl AnyMemtable {
     /// Creates an empty memtable whose filter is sized for `bytes` of entries.
-    pub fn new<E: Env>(env: &E, bytes: usize) -> AnyMemtable {
+    pub fn new(bytes: usize) -> AnyMemtable {
         let planted = PlantedBugs::default();
-        planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
+        planted!("memtable_lookup_stops_at_leaf_end" => let planted =
             PlantedBugs { stops_at_leaf_end: true, ..planted });
-        planted!(env, "memtable_prefix_too_long" => let planted = PlantedBugs { prefix_too_long: true, ..planted });
-        planted!(env, "range_covered_shown_backward" => let planted =
+        planted!("memtable_prefix_too_long" => let planted = PlantedBugs { prefix_too_long: true, ..planted });
+        planted!("range_covered_shown_backward" => let planted =
             PlantedBugs { covered_shown_backward: true, ..planted });
         let filter = Some(MemtableFilter::deferred(bytes));
         let entries = Entries::Wide(Arc::new(WideTable::build(filter, planted)));
-        AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), delete_runs: Arc::default(), planted }
+        AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new()), delete_runs: Arc::default(), planted }
     }
 
     /// Creates a memtable from `batch`. It accepts no further entries.
-    pub(in crate::lsm) fn of_batch<E: Env>(batch: Arc<SortedBatch>) -> AnyMemtable {
-        let ranges = Arc::new(MemoryRanges::new::<E>());
+    pub(in crate::lsm) fn of_batch(batch: Arc<SortedBatch>) -> AnyMemtable {
+        let ranges = Arc::new(MemoryRanges::new());
         AnyMemtable {
             entries: Entries::Sorted(batch),
             ranges,

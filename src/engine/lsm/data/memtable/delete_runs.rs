@@ -16,8 +16,6 @@
 use super::SortedBatch;
 use super::filter::MemtableFilter;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::CurrentEnv;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
@@ -40,10 +38,9 @@ impl DeleteRun {
     /// Returns whether `batch` writes to a single keyspace, and has enough point deletes to make up most of its size.
     /// A batch that `is_large` and has many puts is better off as a memtable of its own, if it can become one.
     #[inline]
-    pub(in crate::lsm) fn suits<E: Env>(env: &E, batch: &WriteBatch, is_large: impl FnOnce() -> bool) -> bool {
-        let deletes_min = knobs::RUN_DELETES_MIN.get(env);
-        knobs::RUN_DELETES_MIN
-            .record(env, batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min, is_large()))
+    pub(in crate::lsm) fn suits(batch: &WriteBatch, is_large: impl FnOnce() -> bool) -> bool {
+        let deletes_min = knobs::RUN_DELETES_MIN.get();
+        knobs::RUN_DELETES_MIN.record(batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min, is_large()))
     }
 
     /// Indexes a batch that [suits](Self::suits) a run.
@@ -105,10 +102,10 @@ pub(in crate::lsm) struct DeleteRuns {
 impl DeleteRuns {
     /// Returns whether there is a slot for `run`.
     pub(in crate::lsm) fn accepts(&self, run: &DeleteRun) -> bool {
-        let runs_max = knobs::DELETE_RUNS_MAX.get(&CurrentEnv);
-        let is_long = knobs::LONG_RUN_DELETES.is_reached(&CurrentEnv, run.deletes.len());
+        let runs_max = knobs::DELETE_RUNS_MAX.get();
+        let is_long = knobs::LONG_RUN_DELETES.is_reached(run.deletes.len());
         let slots = if is_long { runs_max } else { runs_max / 2 };
-        !knobs::DELETE_RUNS_MAX.record(&CurrentEnv, self.runs().count() >= slots)
+        !knobs::DELETE_RUNS_MAX.record(self.runs().count() >= slots)
     }
 
     /// Attaches an [accepted](Self::accepts) run, whose batch follows sequence number `before`.
@@ -119,7 +116,7 @@ impl DeleteRuns {
     }
 
     pub(in crate::lsm) fn is_full(&self) -> bool {
-        knobs::DELETE_RUNS_MAX.is_reached(&CurrentEnv, self.runs().count())
+        knobs::DELETE_RUNS_MAX.is_reached(self.runs().count())
     }
 
     /// Returns the number of deletes in all runs.

@@ -15,7 +15,6 @@ use super::rewritten::{Interval, Rewritten, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::values::Lookahead;
@@ -229,7 +228,7 @@ impl RangeDeleteFilter {
         }
 
         let rewrites = match &mut self.rewrites {
-            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(&CurrentEnv, self.skipped) => rewrites,
+            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(self.skipped) => rewrites,
             _ => return self.inner.next(),
         };
         let intervals = rewrites.under(same_source.newest);
@@ -256,7 +255,7 @@ impl RangeDeleteFilter {
         }
 
         let rewrites = match &mut self.rewrites {
-            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(&CurrentEnv, self.skipped) => rewrites,
+            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(self.skipped) => rewrites,
             _ => return self.inner.prev(),
         };
         let intervals = rewrites.under(same_source.newest);
@@ -391,7 +390,6 @@ impl InternalIterator for RangeDeleteFilter {
 mod tests {
     use super::*;
     use crate::base::key::ValueKind;
-    use crate::env::StdEnv;
     use crate::lsm::data::internal_iterator::testing::Counting;
     use crate::lsm::data::memtable::AnyMemtable;
     use proptest::prelude::*;
@@ -436,7 +434,7 @@ mod tests {
 
     #[test]
     fn entries_covered_by_their_own_memtable_are_skipped_by_seeking() {
-        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
+        let memtable = AnyMemtable::new(1 << 20);
         let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
         for number in 0..10_000 {
             put(number, 1 + number);
@@ -468,7 +466,7 @@ mod tests {
 
     #[test]
     fn a_bounded_scan_skips_nothing_outside_its_bounds() {
-        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
+        let memtable = AnyMemtable::new(1 << 20);
         let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
         for number in 0..10_000 {
             put(number, 1 + number);
@@ -501,7 +499,7 @@ mod tests {
             operations in prop::collection::vec((0u64..120, 0u64..90, 0u8..12), 1..400),
             readers in prop::collection::vec(0u64..400, 3),
         ) {
-            let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
+            let memtable = AnyMemtable::new(1 << 20);
             let mut puts = Vec::new();
             let mut deletes = Vec::new();
             for (at, (number, len, kind)) in operations.iter().enumerate() {

@@ -12,9 +12,8 @@
 use super::rewritten::Rewritten;
 use super::tombstones::{RangeTombstones, Tombstone};
 use crate::base::key::SeqNum;
-use crate::env::CurrentEnv;
-use crate::env::{Env, RwLock};
 use crate::lsm::config::knobs;
+use aidb_env::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -39,9 +38,9 @@ trait ChunkCell: Send + Sync {
 }
 
 /// A lock-based [`ChunkCell`]. The trait erases the `Env` type, so that the memtable need not be generic.
-struct LockedCell<E: Env>(RwLock<E, Chunks>);
+struct LockedCell(RwLock<Chunks>);
 
-impl<E: Env> ChunkCell for LockedCell<E> {
+impl ChunkCell for LockedCell {
     fn read(&self) -> Chunks {
         Arc::clone(&self.0.read())
     }
@@ -63,9 +62,9 @@ impl Chunk {
 }
 
 impl MemoryRanges {
-    pub(in crate::lsm) fn new<E: Env>() -> MemoryRanges {
-        let chunks = Box::new(LockedCell::<E>(RwLock::<E, _>::new(Chunks::default())));
-        let rewritten = Arc::new(Rewritten::new::<E>());
+    pub(in crate::lsm) fn new() -> MemoryRanges {
+        let chunks = Box::new(LockedCell(RwLock::new(Chunks::default())));
+        let rewritten = Arc::new(Rewritten::new());
         MemoryRanges { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0), chunks, rewritten }
     }
 
@@ -73,7 +72,7 @@ impl MemoryRanges {
     pub(in crate::lsm) fn add(&self, begin: &[u8], end: &[u8], seq: SeqNum) {
         let mut chunks = (*self.chunks.read()).clone();
         let mut all = vec![Tombstone { begin: begin.into(), end: end.into(), seq }];
-        let is_full = |len| knobs::RANGE_CHUNK_LEN_MAX.is_reached(&CurrentEnv, len);
+        let is_full = |len| knobs::RANGE_CHUNK_LEN_MAX.is_reached(len);
         while let Some(last) = chunks.pop_if(|last| last.all.len() <= all.len() && !is_full(all.len())) {
             all.extend_from_slice(&last.all);
         }
@@ -140,13 +139,12 @@ impl MemoryRanges {
 mod tests {
     use super::super::tombstones::testing::{newest, tombstones, universe};
     use super::*;
-    use crate::env::StdEnv;
     use proptest::prelude::*;
 
     proptest! {
         #[test]
         fn readers_see_what_was_added(all in tombstones(), look_at in 0usize..12) {
-            let ranges = MemoryRanges::new::<StdEnv>();
+            let ranges = MemoryRanges::new();
             for (at, tombstone) in all.iter().enumerate() {
                 ranges.add(&tombstone.begin, &tombstone.end, tombstone.seq);
                 if at % 3 == look_at % 3 {

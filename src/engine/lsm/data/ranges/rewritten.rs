@@ -12,10 +12,9 @@
 
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
-use crate::env::CurrentEnv;
-use crate::env::{Env, RwLock};
 use crate::lsm::config::knobs;
 use crate::lsm::data::table::format::common_len;
+use aidb_env::RwLock;
 
 /// An inclusive key range.
 pub(super) type Interval = (Vec<u8>, Vec<u8>);
@@ -29,7 +28,7 @@ pub(super) fn index_of(intervals: &[Interval], key: &[u8]) -> Result<usize, usiz
 /// Adds `key` to `intervals`.
 fn add_key(intervals: &mut Vec<Interval>, key: &[u8]) {
     let Err(at) = index_of(intervals, key) else { return };
-    if !knobs::REWRITTEN_INTERVALS_MAX.is_reached(&CurrentEnv, intervals.len()) {
+    if !knobs::REWRITTEN_INTERVALS_MAX.is_reached(intervals.len()) {
         intervals.insert(at, (key.to_vec(), key.to_vec()));
         return;
     }
@@ -50,9 +49,9 @@ trait IntervalMap: Send + Sync {
     fn under(&self, tombstone: SeqNum) -> Vec<Interval>;
 }
 
-struct LockedMap<E: Env>(RwLock<E, SortedMap<SeqNum, Vec<Interval>>>);
+struct LockedMap(RwLock<SortedMap<SeqNum, Vec<Interval>>>);
 
-impl<E: Env> IntervalMap for LockedMap<E> {
+impl IntervalMap for LockedMap {
     fn record_write(&self, under: SeqNum, key: &[u8]) {
         if self.0.read().get(&under).is_none_or(|intervals| index_of(intervals, key).is_err()) {
             add_key(self.0.write().entry(under).or_default(), key);
@@ -65,8 +64,8 @@ impl<E: Env> IntervalMap for LockedMap<E> {
 }
 
 impl Rewritten {
-    pub(super) fn new<E: Env>() -> Rewritten {
-        Rewritten(Box::new(LockedMap::<E>(RwLock::<E, _>::new(SortedMap::new()))))
+    pub(super) fn new() -> Rewritten {
+        Rewritten(Box::new(LockedMap(RwLock::new(SortedMap::new()))))
     }
 
     /// Records a write to `key`. `under` is the newest tombstone that covers it.
@@ -91,7 +90,7 @@ mod tests {
             let mut intervals = Vec::new();
             for (at, key) in keys.iter().enumerate() {
                 add_key(&mut intervals, key);
-                prop_assert!(intervals.len() <= knobs::REWRITTEN_INTERVALS_MAX.get(&CurrentEnv));
+                prop_assert!(intervals.len() <= knobs::REWRITTEN_INTERVALS_MAX.get());
                 prop_assert!(intervals.iter().all(|(low, high)| low <= high));
                 prop_assert!(intervals.windows(2).all(|pair| pair[0].1 < pair[1].0));
                 prop_assert!(keys[..=at].iter().all(|key| index_of(&intervals, key).is_ok()));

@@ -26,7 +26,6 @@ use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Compression;
 use crate::lsm::config::prefix_filter::PrefixFilter;
@@ -38,7 +37,8 @@ use crate::lsm::data::values::Uses;
 use crate::lsm::files::crypt::{FileKey, FileKind};
 use crate::lsm::files::file_writer::{Drain, write_out};
 use crate::lsm::reads::cache::BlockCache;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind, threads};
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
@@ -46,9 +46,9 @@ use std::path::{Path, PathBuf};
 const JUMBO_BYTES_MIN: usize = 64 * 1024;
 
 /// Writes one table, entry by entry.
-pub struct TableBuilder<E: Env> {
-    env: E,
-    file: <E::Disk as Disk>::File,
+pub struct TableBuilder {
+    env: Env,
+    file: File,
     /// True when overwriting an existing file, which may need to be truncated afterwards.
     is_reused: bool,
     path: PathBuf,
@@ -88,7 +88,7 @@ pub struct TableBuilder<E: Env> {
     backoff: Backoff,
 }
 
-impl<E: Env> TableBuilder<E> {
+impl TableBuilder {
     /// Creates the file at `path`, which must not exist. The caller syncs the directory.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ impl<E: Env> TableBuilder<E> {
     ///
     /// # Panics
     /// If `options` are outside their ranges.
-    pub fn create(env: &E, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder<E>> {
+    pub fn create(env: &Env, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder> {
         TableBuilder::open(env, path, file_no, options, OpenMode::CreateNew)
     }
 
@@ -104,14 +104,14 @@ impl<E: Env> TableBuilder<E> {
     ///
     /// # Errors
     /// The file cannot be opened.
-    pub(in crate::lsm) fn reuse(env: &E, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder<E>> {
+    pub(in crate::lsm) fn reuse(env: &Env, path: &Path, file_no: u64, options: TableOptions) -> Result<TableBuilder> {
         TableBuilder::open(env, path, file_no, options, OpenMode::ReadWrite)
     }
 
-    fn open(env: &E, path: &Path, file_no: u64, options: TableOptions, mode: OpenMode) -> Result<TableBuilder<E>> {
+    fn open(env: &Env, path: &Path, file_no: u64, options: TableOptions, mode: OpenMode) -> Result<TableBuilder> {
         options.check();
         let keys = options.encryption.as_ref();
-        planted!(env, "encryption_table_plain" => let keys = None);
+        planted!("encryption_table_plain" => let keys = None);
         let key = FileKey::create(env, keys, FileKind::Table, file_no);
         let file = env.disk().open(path, mode).map_err(|error| Error::io("create", path, error))?;
         Ok(TableBuilder {
@@ -169,7 +169,7 @@ impl<E: Env> TableBuilder<E> {
     /// If there are entries already.
     pub fn partition_above(&mut self, whole_bytes_max: usize) {
         assert_eq!(self.entries, 0, "the limit is set before the first entry");
-        let partition_bytes = knobs::PARTITION_BYTES.get(&self.env);
+        let partition_bytes = knobs::PARTITION_BYTES.get();
         self.index.limits = Some(PartitionLimits { whole_bytes_max, partition_bytes });
     }
 
@@ -246,7 +246,7 @@ impl<E: Env> TableBuilder<E> {
         if new_key {
             // Add the prefix first. A new partition repeats the last hash, so that must be the key's.
             let prefix = self.prefix_filter.and_then(|filter| filter.new_prefix(&self.last_key, key));
-            planted!(self.env, "prefix_filter_omits_tombstones" => let prefix =
+            planted!("prefix_filter_omits_tombstones" => let prefix =
                 if tag.kind() == ValueKind::Delete { None } else { prefix });
             if let Some(prefix) = prefix {
                 self.index.add_key(prefix_hash(prefix));
@@ -414,7 +414,7 @@ impl<E: Env> TableBuilder<E> {
         }
 
         let info = footer.info(self.offset(), key_id, parts, lost::summary(RangeInfo::of(&self.ranges), &self.lost));
-        planted!(self.env, "table_not_synced" => return Ok(info));
+        planted!("table_not_synced" => return Ok(info));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
         Ok(info)
     }
@@ -456,9 +456,9 @@ impl<E: Env> TableBuilder<E> {
         seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);
         self.backoff.note(self.payload.len(), self.offset() - offset);
         self.unindexed_end = Some(self.offset());
-        self.env.share_cpu();
+        threads::share_cpu();
         // Release the extra capacity that a jumbo value may have left behind.
-        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&self.env));
+        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get());
         self.write_out(Drain::IfFull)
     }
 
@@ -498,7 +498,7 @@ impl<E: Env> TableBuilder<E> {
     }
 
     /// Appends the bytes that `fill` writes as an uncompressed metadata block.
-    fn put_meta_block(&mut self, fill: impl FnOnce(&TableBuilder<E>, &mut Vec<u8>)) -> BlockHandle {
+    fn put_meta_block(&mut self, fill: impl FnOnce(&TableBuilder, &mut Vec<u8>)) -> BlockHandle {
         let mut payload = take(&mut self.payload);
         payload.clear();
         fill(self, &mut payload);

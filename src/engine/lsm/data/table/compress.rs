@@ -11,7 +11,6 @@
 use super::format::Damage;
 use super::zstandard;
 use crate::base::zstandard::{COMPRESSES, compressed_len_max, content_len};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Compression;
 
@@ -29,7 +28,7 @@ pub(in crate::lsm) struct Backoff {
 impl Backoff {
     /// Returns the compression to try on the next block.
     pub(in crate::lsm) fn choose(&self, configured: Compression) -> Compression {
-        let is_paused = knobs::INCOMPRESSIBLE_BLOCKS_MAX.is_reached(&CurrentEnv, self.uncompressed_streak)
+        let is_paused = knobs::INCOMPRESSIBLE_BLOCKS_MAX.is_reached(self.uncompressed_streak)
             && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
         if is_paused && configured == Compression::Lz4 { Compression::None } else { configured }
     }

@@ -7,10 +7,9 @@ use super::format::BlockHandle;
 use super::lookup::Resident;
 use super::partition::TablePartition;
 use crate::base::key::{SeqNum, Tag};
-use crate::env::Env;
 use crate::lsm::reads::early_reads::{ColdGauge, Extent, ReadPlan};
 
-impl<E: Env> Table<E> {
+impl Table {
     #[inline]
     pub(in crate::lsm) fn gauge(&self) -> &ColdGauge {
         self.cache.gauge()

@@ -12,7 +12,6 @@
 use super::format::Damage;
 use crate::base::coding::{get_u32, put_u32};
 use crate::base::prefetch::prefetch;
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use bytes::Bytes;
 
@@ -68,7 +67,7 @@ pub struct FilterBuilder {
 impl FilterBuilder {
     /// Adds a user key by its `hash64(key, 0)`. One call suffices for all versions of a key.
     pub fn add(&mut self, hash: u64) {
-        if knobs::FILTER_CHUNK_HASHES.is_reached(&CurrentEnv, self.hashes.len()) {
+        if knobs::FILTER_CHUNK_HASHES.is_reached(self.hashes.len()) {
             let next = Vec::with_capacity(self.hashes.len());
             self.full_chunks.push(std::mem::replace(&mut self.hashes, next));
         }
@@ -77,7 +76,7 @@ impl FilterBuilder {
 
     /// Returns the number of keys.
     pub(super) fn keys(&self) -> usize {
-        self.full_chunks.len() * knobs::FILTER_CHUNK_HASHES.get(&CurrentEnv) + self.hashes.len()
+        self.full_chunks.len() * knobs::FILTER_CHUNK_HASHES.get() + self.hashes.len()
     }
 
     /// Returns the hashes in the order in which they were added.

@@ -16,7 +16,6 @@ use crate::base::coding::{Decoder, put_u16, put_u32, put_u64};
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::prefetch::{prefetch, prefetch_lines};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -263,7 +262,7 @@ impl Index {
         let mut low = 0;
         let mut len = self.heads.len();
         // A large index is rarely in the CPU cache, so load both candidates for the next step during this one.
-        while knobs::NEAR_HEADS.is_exceeded(&CurrentEnv, len) {
+        while knobs::NEAR_HEADS.is_exceeded(len) {
             let half = len / 2;
             prefetch(self.heads.as_ptr().wrapping_add(low + half / 2));
             prefetch(self.heads.as_ptr().wrapping_add(low + half + half / 2));

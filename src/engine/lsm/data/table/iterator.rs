@@ -18,7 +18,6 @@ use super::lookup::Resident;
 use super::partition::TablePartition;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{Limits, ends_after};
@@ -35,8 +34,8 @@ const READAHEAD_AFTER_MOVES: u32 = 2;
 const PREFETCH_ENTRIES: usize = 4;
 
 /// A cursor over a table, which it keeps open.
-pub struct TableIterator<E: Env> {
-    table: Arc<Table<E>>,
+pub struct TableIterator {
+    table: Arc<Table>,
     fill_cache: bool,
     limits: Option<Arc<Limits>>,
     error: Option<Error>,
@@ -61,11 +60,10 @@ pub struct TableIterator<E: Env> {
     moves: u32,
 }
 
-impl<E: Env> TableIterator<E> {
-    pub(super) fn new(table: Arc<Table<E>>, fill_cache: bool) -> TableIterator<E> {
+impl TableIterator {
+    pub(super) fn new(table: Arc<Table>, fill_cache: bool) -> TableIterator {
         let tag = table.info().smallest.1;
-        let readahead_bytes =
-            if fill_cache { knobs::READAHEAD_BYTES_MIN.get(&table.env) } else { ahead_bytes_max(&table) };
+        let readahead_bytes = if fill_cache { knobs::READAHEAD_BYTES_MIN.get() } else { ahead_bytes_max(&table) };
         TableIterator {
             table,
             fill_cache,
@@ -90,15 +88,10 @@ impl<E: Env> TableIterator<E> {
     }
 
     /// Lets the cursor omit entries outside `limits`.
-    pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
+    pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator {
         match limits {
             // A user's scan may be short or run backward, so its read-ahead adapts even if it bypasses the cache.
-            Some(_) => TableIterator {
-                limits,
-                readahead_bytes: knobs::READAHEAD_BYTES_MIN.get(&self.table.env),
-                moves: 0,
-                ..self
-            },
+            Some(_) => TableIterator { limits, readahead_bytes: knobs::READAHEAD_BYTES_MIN.get(), moves: 0, ..self },
             None => self,
         }
     }
@@ -228,7 +221,7 @@ impl<E: Env> TableIterator<E> {
         let is_neighbour = !self.block.is_empty() && (next || before);
         if !is_neighbour || before != self.backward {
             self.moves = 0;
-            self.readahead_bytes = knobs::READAHEAD_BYTES_MIN.get(&self.table.env);
+            self.readahead_bytes = knobs::READAHEAD_BYTES_MIN.get();
             self.backward = before;
         }
         self.moves = self.moves.saturating_add(u32::from(is_neighbour));
@@ -249,14 +242,14 @@ impl<E: Env> TableIterator<E> {
         let Some(readahead_range) = self.readahead_range(at, handle) else {
             return self.table.read_block(handle, self.fill_cache);
         };
-        knobs::READAHEAD_BYTES_MIN.record(&self.table.env, !self.readahead.is_empty());
+        knobs::READAHEAD_BYTES_MIN.record(!self.readahead.is_empty());
         // Take the buffer, so that a failed read leaves it empty.
         let mut readahead = std::mem::take(&mut self.readahead);
         self.table.read_stored_into(readahead_range, &mut readahead)?;
         self.readahead = readahead;
         self.readahead_offset = readahead_range.offset;
         self.readahead_bytes =
-            knobs::READAHEAD_BYTES_MAX.cap(&self.table.env, self.readahead_bytes * 2).min(ahead_bytes_max(&self.table));
+            knobs::READAHEAD_BYTES_MAX.cap(self.readahead_bytes * 2).min(ahead_bytes_max(&self.table));
         self.buffered_block(handle).expect("just read")
     }
 
@@ -361,12 +354,12 @@ impl<E: Env> TableIterator<E> {
     }
 }
 
-fn ahead_bytes_max<E: Env>(table: &Table<E>) -> u64 {
+fn ahead_bytes_max(table: &Table) -> u64 {
     let allowed_bytes = table.cache.ahead_bytes_max().unwrap_or(u64::MAX);
-    allowed_bytes.max(knobs::READAHEAD_BYTES_MIN.get(&table.env)).min(knobs::READAHEAD_BYTES_MAX.get(&table.env))
+    allowed_bytes.max(knobs::READAHEAD_BYTES_MIN.get()).min(knobs::READAHEAD_BYTES_MAX.get())
 }
 
-impl<E: Env> InternalIterator for TableIterator<E> {
+impl InternalIterator for TableIterator {
     fn valid(&self) -> bool {
         self.valid
     }

@@ -11,7 +11,6 @@ use super::partition::{TablePartition, TopIndex};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::data::values::reference_of;
 use crate::lsm::reads::value::Value;
 use bytes::Bytes;
@@ -70,7 +69,7 @@ pub(in crate::lsm) struct SampledEntry {
     pub(in crate::lsm) block_entries: usize,
 }
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
     ///
     /// # Errors

@@ -12,10 +12,10 @@ use super::format::BlockHandle;
 use super::lookup::EntryLocation;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::reads::early_reads::ReadPlan;
 use crate::lsm::reads::value::Value;
+use aidb_env::hooks;
 
 /// A key to look up.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ struct BlockLookup<'k> {
     request: &'k LookupKey<'k>,
 }
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Looks up the sorted `keys` as of `seq`, calling `found` with the position and newest entry for each match.
     /// Returns how many keys passed the filter. `are_reads_started` is true if the caller has started the reads.
     pub(in crate::lsm) fn get_many(
@@ -96,8 +96,8 @@ impl<E: Env> Table<E> {
         let can_coalesce = |pair: &&[&[BlockLookup<'_>]]| {
             let previous = handle_of(pair[0]);
             let next = handle_of(pair[1]);
-            !knobs::COALESCED_GAP_BYTES_MAX.is_exceeded(&self.env, next.offset - previous.end())
-                && !knobs::COALESCED_BYTES_MAX.is_exceeded(&self.env, next.end() - begin)
+            !knobs::COALESCED_GAP_BYTES_MAX.is_exceeded(next.offset - previous.end())
+                && !knobs::COALESCED_BYTES_MAX.is_exceeded(next.end() - begin)
         };
         1 + blocks.windows(2).take_while(can_coalesce).count()
     }
@@ -110,7 +110,7 @@ impl<E: Env> Table<E> {
         let [first, .., last] = blocks else {
             return search(blocks[0], &self.read_block(blocks[0][0].location.block, true)?);
         };
-        self.env().reached("lsm.multi_get_joined");
+        hooks::reached("lsm.multi_get_joined");
         let begin = first[0].location.block.offset;
         let end = last[0].location.block.end();
         let stored = self.read_stored(BlockHandle { offset: begin, bytes: end - begin })?;

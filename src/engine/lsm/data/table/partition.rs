@@ -21,7 +21,6 @@ use super::format::{BlockHandle, Damage, Footer};
 use super::index::{Index, IndexBuilder, column};
 use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::base::key::Tag;
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::reads::cache::Charge;
 use bytes::Bytes;
@@ -273,11 +272,11 @@ impl IndexWriter {
 
         if !self.is_partitioned {
             self.key_ends.push(self.filter.keys());
-            if knobs::WHOLE_INDEX_BYTES.record(&CurrentEnv, self.pending_bytes() > limits.whole_bytes_max) {
+            if knobs::WHOLE_INDEX_BYTES.record(self.pending_bytes() > limits.whole_bytes_max) {
                 self.switch_to_partitions();
             }
-        } else if knobs::PARTITION_BYTES.record(&CurrentEnv, self.pending_bytes() >= limits.partition_bytes)
-            && knobs::PARTITION_BLOCKS_MIN.is_reached(&CurrentEnv, self.index.len())
+        } else if knobs::PARTITION_BYTES.record(self.pending_bytes() >= limits.partition_bytes)
+            && knobs::PARTITION_BLOCKS_MIN.is_reached(self.index.len())
         {
             self.finish_partition();
             // The next block may begin with an older version of the last key.

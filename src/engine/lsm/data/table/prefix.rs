@@ -10,7 +10,6 @@ use super::Table;
 use super::format::prefix_hash;
 use super::lookup::Resident;
 use crate::base::key::{SeqNum, Tag};
-use crate::env::Env;
 use crate::lsm::config::prefix_filter::PrefixFilter;
 
 /// A filter query for the prefix that every key in a scan shares.
@@ -30,7 +29,7 @@ impl<'a> PrefixProbe<'a> {
     }
 }
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Returns false if no entry has the prefix. `probe` must use the table's own [rule](Self::prefix_filter).
     ///
     /// Returns true if a partition cannot be read, leaving the scan to report the error.

@@ -21,7 +21,6 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::lsm::config::prefix_filter::PrefixFilter;
 use crate::lsm::data::ranges::{RangeTombstones, set_of};
 use crate::lsm::data::ttl::expiries::{Expiries, Sample};
@@ -29,7 +28,8 @@ use crate::lsm::data::values::Uses;
 use crate::lsm::files::corruption::{CorruptionFlag, evict_around};
 use crate::lsm::files::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
 use crate::lsm::reads::cache::{BlockCache, Charge};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, threads};
 use bytes::Bytes;
 use std::fmt;
 use std::io;
@@ -46,9 +46,9 @@ const RANGE_BYTES: u64 = 256;
 const STACK_BLOCK_BYTES_MAX: usize = 3584;
 
 /// An open table.
-pub struct Table<E: Env> {
-    pub(super) env: E,
-    pub(in crate::lsm) file: <E::Disk as Disk>::File,
+pub struct Table {
+    pub(super) env: Env,
+    pub(in crate::lsm) file: File,
     path: PathBuf,
     pub(super) cache: BlockCache,
     footer_offset: u64,
@@ -104,31 +104,31 @@ impl Metadata {
     }
 }
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Opens the table at `path`, loading and verifying its footer, index, filter and range tombstones. If the table is
     /// encrypted, `keys` must contain its key.
     ///
     /// # Errors
     /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
     /// key is missing or wrong.
-    pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table<E>> {
+    pub fn open(env: &Env, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table> {
         Table::open_with(env, path, file_no, keys, cache, FilterUse::Load)
     }
 
     fn open_with(
-        env: &E,
+        env: &Env,
         path: &Path,
         file_no: u64,
         keys: Option<&KeyRing>,
         cache: BlockCache,
         filter: FilterUse,
-    ) -> Result<Table<E>> {
+    ) -> Result<Table> {
         let (file, footer_offset, key, meta) = cache.damage().watched(0, || -> Result<_> {
             let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
             let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
             let header = read_key_header(&file, path, &footer, footer_offset)?;
             let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
-            let seal = seal_of(env, file_no, key.as_ref());
+            let seal = seal_of(file_no, key.as_ref());
             let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal, filter)?;
             Ok((file, footer_offset, key, meta))
         })?;
@@ -161,24 +161,24 @@ impl<E: Env> Table<E> {
     /// # Errors
     /// Same as [`open`](Self::open).
     pub fn open_named(
-        env: &E,
+        env: &Env,
         path: &Path,
         info: &TableInfo,
         keys: Option<&KeyRing>,
         cache: BlockCache,
-    ) -> Result<Table<E>> {
+    ) -> Result<Table> {
         Ok(Table::open(env, path, info.file_no, keys, cache)?.described_by(info))
     }
 
     /// Like [`open_named`](Self::open_named), but a corrupt filter only flags the table, since all of its entries can
     /// be read without one.
     pub(in crate::lsm) fn recover(
-        env: &E,
+        env: &Env,
         path: &Path,
         info: &TableInfo,
         keys: Option<&KeyRing>,
         cache: &BlockCache,
-    ) -> Result<Table<E>> {
+    ) -> Result<Table> {
         let open = || Table::open_named(env, path, info, keys, cache.clone());
         match open() {
             Err(error) if error.is_corruption() => {}
@@ -194,14 +194,14 @@ impl<E: Env> Table<E> {
     }
 
     /// Adds the properties that only the MANIFEST records.
-    fn described_by(mut self, info: &TableInfo) -> Table<E> {
+    fn described_by(mut self, info: &TableInfo) -> Table {
         self.meta.info.is_cold = info.is_cold;
         self.with_seq(info.seq_max)
     }
 
     /// Assigns `seq` to every entry if this is an ingested table, which was written before its sequence number was
     /// known. Such a table has only one entry per key.
-    pub fn with_seq(mut self, seq: SeqNum) -> Table<E> {
+    pub fn with_seq(mut self, seq: SeqNum) -> Table {
         if self.meta.info.seq_max == SeqNum(0) && seq > SeqNum(0) {
             self.global_seq = Some(seq);
             self.meta.info.assign_seq(seq);
@@ -247,19 +247,14 @@ impl<E: Env> Table<E> {
         self.meta.prefix_filter
     }
 
-    #[inline]
-    pub(in crate::lsm) fn env(&self) -> &E {
-        &self.env
-    }
-
     /// Returns the shard hint of the calling thread.
     #[inline]
     pub(in crate::lsm) fn lane(&self) -> usize {
-        self.env.lane()
+        threads::lane()
     }
 
     /// Returns a cursor over the table. If `fill_cache` is set, the blocks that it reads may be cached.
-    pub fn iter(self: &Arc<Self>, fill_cache: bool) -> TableIterator<E> {
+    pub fn iter(self: &Arc<Self>, fill_cache: bool) -> TableIterator {
         TableIterator::new(self.clone(), fill_cache)
     }
 
@@ -515,7 +510,7 @@ impl<E: Env> Table<E> {
 
     /// Returns the seal of the table's blocks.
     pub(super) fn seal(&self) -> Seal<'_> {
-        seal_of(&self.env, self.meta.info.file_no, self.key.as_ref())
+        seal_of(self.meta.info.file_no, self.key.as_ref())
     }
 
     /// Reports corruption in the block at `offset`.
@@ -524,20 +519,20 @@ impl<E: Env> Table<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Table<E> {
+impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Table").field("path", &self.path).field("info", &self.meta.info).finish_non_exhaustive()
     }
 }
 
 /// Reads a range of the file. Its length was checked against the file's, so the allocation is bounded.
-fn read(file: &impl DiskFile, path: &Path, extent: BlockHandle) -> Result<Vec<u8>> {
+fn read(file: &File, path: &Path, extent: BlockHandle) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     read_into(file, path, extent, &mut bytes)?;
     Ok(bytes)
 }
 
-fn read_into(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut Vec<u8>) -> Result<()> {
+fn read_into(file: &File, path: &Path, extent: BlockHandle, bytes: &mut Vec<u8>) -> Result<()> {
     let len = usize::try_from(extent.bytes).map_err(|_| Error::corruption(path, extent.offset, "invalid length"))?;
     if bytes.capacity() < len {
         *bytes = vec![0; len];
@@ -548,7 +543,7 @@ fn read_into(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut
 }
 
 /// Reads `extent` into `bytes`, which has the same length.
-fn fill(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut [u8]) -> Result<()> {
+fn fill(file: &File, path: &Path, extent: BlockHandle, bytes: &mut [u8]) -> Result<()> {
     match file.read_exact_at(bytes, extent.offset) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -559,15 +554,15 @@ fn fill(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut [u8]
 }
 
 /// Returns the seal for the blocks of table `file_no`.
-fn seal_of<'a, E: Env>(env: &E, file_no: u64, key: Option<&'a FileKey>) -> Seal<'a> {
+fn seal_of<'a>(file_no: u64, key: Option<&'a FileKey>) -> Seal<'a> {
     let seal = Seal::new(file_no, key);
-    planted!(env, "encryption_tag_unchecked" => if key.is_some() { return Seal { checks: false, ..seal } });
-    planted!(env, "block_crc_unchecked" => if key.is_none() { return Seal { checks: false, ..seal } });
+    planted!("encryption_tag_unchecked" => if key.is_some() { return Seal { checks: false, ..seal } });
+    planted!("block_crc_unchecked" => if key.is_none() { return Seal { checks: false, ..seal } });
     seal
 }
 
 /// Reads and checks the footer. Returns it with its version and offset.
-fn read_footer(file: &impl DiskFile, path: &Path, file_no: u64) -> Result<(Footer, FormatVersion, u64)> {
+fn read_footer(file: &File, path: &Path, file_no: u64) -> Result<(Footer, FormatVersion, u64)> {
     let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
     let offset = file_bytes
         .checked_sub(FOOTER_BYTES as u64)
@@ -578,12 +573,7 @@ fn read_footer(file: &impl DiskFile, path: &Path, file_no: u64) -> Result<(Foote
     Ok((footer, version, offset))
 }
 
-fn read_key_header(
-    file: &impl DiskFile,
-    path: &Path,
-    footer: &Footer,
-    footer_offset: u64,
-) -> Result<Option<KeyHeader>> {
+fn read_key_header(file: &File, path: &Path, footer: &Footer, footer_offset: u64) -> Result<Option<KeyHeader>> {
     let Some(handle) = footer.key_header(footer_offset) else { return Ok(None) };
     let header = KeyHeader::decode(&read(file, path, handle)?, footer.file_no);
     header.map(Some).map_err(|damage| Error::corruption(path, handle.offset, damage))
@@ -591,7 +581,7 @@ fn read_key_header(
 
 /// Reads and verifies the metadata blocks that stay in memory.
 fn read_metadata(
-    file: &impl DiskFile,
+    file: &File,
     path: &Path,
     (footer, version): (&Footer, FormatVersion),
     footer_offset: u64,

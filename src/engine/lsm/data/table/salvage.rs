@@ -18,10 +18,10 @@ use super::lost::{self, LostRange};
 use super::partition::TopIndex;
 use crate::base::key::{Tag, compare};
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
 use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ranges::set_of;
 use crate::lsm::files::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
+use aidb_env::{Env, File, OpenMode, insist};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -43,8 +43,8 @@ pub struct Problem {
 }
 
 /// A table file that may be corrupt.
-pub struct Salvage<E: Env> {
-    file: <E::Disk as Disk>::File,
+pub struct Salvage {
+    file: File,
     path: PathBuf,
     file_no: u64,
     file_bytes: u64,
@@ -59,13 +59,13 @@ pub struct Salvage<E: Env> {
     problems: Vec<Problem>,
 }
 
-impl<E: Env> Salvage<E> {
+impl Salvage {
     /// Opens the table at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted
     /// table.
     ///
     /// # Errors
     /// The file cannot be opened; [`Key`](crate::ErrorKind::Key) if its key is missing or wrong.
-    pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>) -> Result<Salvage<E>> {
+    pub fn open(env: &Env, path: &Path, file_no: u64, keys: Option<&KeyRing>) -> Result<Salvage> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
         let mut salvage = Salvage {

@@ -185,13 +185,13 @@ pub fn unseal(stored: &[u8], file_no: u64, offset: u64) -> Result<Bytes, Damage>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
     use crate::lsm::files::crypt::{FileKind, KeyRing};
+    use aidb_env::Env;
     use proptest::prelude::*;
 
     fn key() -> FileKey {
         let ring = KeyRing::new(1, [(1, [1; 32])]).unwrap();
-        FileKey::create(&StdEnv, Some(&ring), FileKind::Table, 3).unwrap()
+        FileKey::create(&Env::current(), Some(&ring), FileKind::Table, 3).unwrap()
     }
 
     #[test]

@@ -19,7 +19,6 @@ use super::lost::LostRange;
 use super::partition::{TablePartition, TopIndex};
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::data::internal_iterator::{InternalIterator, VecIterator};
 use crate::lsm::data::ranges::successor;
 use crate::lsm::files::corruption::evict_around;
@@ -31,8 +30,8 @@ use std::time::Duration;
 const CONFIRM_DELAY: Duration = Duration::from_millis(200);
 
 /// What is left of a corrupt table.
-pub(in crate::lsm) struct Survey<E: Env> {
-    pub(in crate::lsm) table: Arc<Table<E>>,
+pub(in crate::lsm) struct Survey {
+    pub(in crate::lsm) table: Arc<Table>,
     /// The ranges of the corrupt blocks, without those that the table itself records as lost.
     pub(in crate::lsm) lost: Vec<LostRange>,
     blocks: Vec<ReadableBlock>,
@@ -47,10 +46,10 @@ struct ReadableBlock {
     lost_before: usize,
 }
 
-impl<E: Env> Survey<E> {
+impl Survey {
     /// Reads all of `table`. Stops early if `check_cancelled` returns an error.
     #[cold]
-    pub(in crate::lsm) fn of(table: &Arc<Table<E>>, check_cancelled: &dyn Fn() -> Result<()>) -> Result<Survey<E>> {
+    pub(in crate::lsm) fn of(table: &Arc<Table>, check_cancelled: &dyn Fn() -> Result<()>) -> Result<Survey> {
         let survey = Survey { table: Arc::clone(table), lost: Vec::new(), blocks: Vec::new() };
         let next_key = table.info().smallest.0.clone();
         let mut surveyor = Surveyor { table, survey, next_key, has_waited: false, check_cancelled };
@@ -91,16 +90,16 @@ impl<E: Env> Survey<E> {
 }
 
 /// A survey in progress.
-struct Surveyor<'a, E: Env> {
-    table: &'a Table<E>,
-    survey: Survey<E>,
+struct Surveyor<'a> {
+    table: &'a Table,
+    survey: Survey,
     /// The lowest key that the next block may hold.
     next_key: Vec<u8>,
     has_waited: bool,
     check_cancelled: &'a dyn Fn() -> Result<()>,
 }
 
-impl<E: Env> Surveyor<'_, E> {
+impl Surveyor<'_> {
     fn visit_partition(&mut self, top: &TopIndex, number: usize) -> Result<()> {
         let table = self.table;
         let handle = top.index.block(number);
@@ -206,7 +205,7 @@ impl<E: Env> Surveyor<'_, E> {
     }
 }
 
-impl<E: Env> Table<E> {
+impl Table {
     /// Returns the error for a table that fails its checks in a different way each time.
     pub(in crate::lsm) fn unreliable_reads(&self) -> Error {
         let path = self.path().display();
@@ -218,7 +217,7 @@ impl<E: Env> Table<E> {
 }
 
 /// Reads a part of the file as it is stored. The result is empty if the file ends too early.
-fn read<E: Env>(table: &Table<E>, handle: BlockHandle) -> Result<Vec<u8>> {
+fn read(table: &Table, handle: BlockHandle) -> Result<Vec<u8>> {
     match table.read_stored(handle) {
         Err(error) if error.is_corruption() => Ok(Vec::new()),
         read => read,
@@ -234,14 +233,14 @@ fn last_key(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(key)
 }
 
-struct ReadableEntries<E: Env> {
-    survey: Arc<Survey<E>>,
+struct ReadableEntries {
+    survey: Arc<Survey>,
     next_block: usize,
     /// The entries of the block before `next_block`.
     entries: VecIterator,
 }
 
-impl<E: Env> ReadableEntries<E> {
+impl ReadableEntries {
     /// Loads blocks until one has an entry at or after `(key, tag)`.
     fn fill(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         while !self.entries.valid()
@@ -255,7 +254,7 @@ impl<E: Env> ReadableEntries<E> {
     }
 }
 
-impl<E: Env> InternalIterator for ReadableEntries<E> {
+impl InternalIterator for ReadableEntries {
     fn valid(&self) -> bool {
         self.entries.valid()
     }

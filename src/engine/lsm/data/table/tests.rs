@@ -10,12 +10,12 @@ use crate::base::key::{ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind};
-use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::internal_iterator::testing::{VecIterator, steps, walk};
 use crate::lsm::data::ranges::Limits;
 use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::reads::value::Value;
+use aidb_env::{Env, OpenMode};
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn write_partitioned(
     whole_bytes_max: Option<usize>,
     entries: &Entries,
 ) -> TableInfo {
-    let mut builder = TableBuilder::create(&StdEnv, path, 7, options).unwrap();
+    let mut builder = TableBuilder::create(&Env::current(), path, 7, options).unwrap();
     if let Some(bytes_max) = whole_bytes_max {
         builder.partition_above(bytes_max);
     }
@@ -55,13 +55,13 @@ fn write_partitioned(
 }
 
 /// Returns the position of each data block.
-fn blocks(table: &Table<StdEnv>) -> Vec<BlockHandle> {
+fn blocks(table: &Table) -> Vec<BlockHandle> {
     let Resident::Whole(whole) = table.resident() else { panic!("the table has partitions") };
     whole.blocks().map(|at| whole.block(at)).collect()
 }
 
 /// Returns the position of each partition.
-fn partitions(table: &Table<StdEnv>) -> Vec<BlockHandle> {
+fn partitions(table: &Table) -> Vec<BlockHandle> {
     let Resident::Top(top) = table.resident() else { panic!("the table is not partitioned") };
     (0..top.len()).map(|number| top.index.block(number)).collect()
 }
@@ -70,8 +70,8 @@ fn ring() -> KeyRing {
     KeyRing::new(3, [(3, [3; 32])]).unwrap()
 }
 
-fn open(path: &Path, cache_bytes: u64) -> Result<Arc<Table<StdEnv>>, Error> {
-    Table::open(&StdEnv, path, 7, Some(&ring()), BlockCache::new(cache_bytes)).map(Arc::new)
+fn open(path: &Path, cache_bytes: u64) -> Result<Arc<Table>, Error> {
+    Table::open(&Env::current(), path, 7, Some(&ring()), BlockCache::new(cache_bytes)).map(Arc::new)
 }
 
 /// Entries whose keys have long common prefixes. Some keys have several versions, and values vary in length.
@@ -243,7 +243,7 @@ fn every_flipped_byte_is_found_and_never_returned() {
         let intact = std::fs::read(&path).unwrap();
 
         // Modify the file in place, because some file systems flush a fully rewritten file on close.
-        let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
+        let file = Env::current().disk().open(&path, OpenMode::ReadWrite).unwrap();
         for at in crate::base::test_scale::sampled(0..intact.len() as u64, 120) {
             let byte = &intact[at as usize];
             let flip = 1 << (hash64(&[at as u8, (at >> 8) as u8], 5) % 8);
@@ -268,7 +268,7 @@ fn recovery_flags_a_corrupt_filter_and_reads_every_entry() {
     let mut recover_with_flip_at = |offset: u64| {
         bytes[offset as usize] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        Table::recover(&StdEnv, &path, &info, None, &BlockCache::new(0))
+        Table::recover(&Env::current(), &path, &info, None, &BlockCache::new(0))
     };
 
     let table = recover_with_flip_at(footer.filter.offset).unwrap();
@@ -333,7 +333,7 @@ fn a_truncated_extended_or_renamed_file_is_rejected() {
     let path = path(&dir);
     write(&path, TableOptions::default(), &sample_entries(100));
     let intact = std::fs::read(&path).unwrap();
-    let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
+    let file = Env::current().disk().open(&path, OpenMode::ReadWrite).unwrap();
     for len in (0..intact.len()).rev().step_by(7) {
         file.truncate(len as u64).unwrap();
         assert!(open(&path, 0).unwrap_err().is_corruption(), "cut to {len}");
@@ -346,7 +346,7 @@ fn a_truncated_extended_or_renamed_file_is_rejected() {
     }
 
     std::fs::write(&path, &intact).unwrap();
-    let other = Table::open(&StdEnv, &path, 8, None, BlockCache::new(0)).unwrap_err();
+    let other = Table::open(&Env::current(), &path, 8, None, BlockCache::new(0)).unwrap_err();
     assert!(other.to_string().contains("another file number"), "{other}");
 }
 
@@ -383,7 +383,7 @@ proptest! {
         let entries = sample_entries(30);
         let encryption = encrypted.then(ring);
         write(&path, TableOptions { block_bytes: 256, encryption, ..TableOptions::default() }, &entries);
-        let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
+        let file = Env::current().disk().open(&path, OpenMode::ReadWrite).unwrap();
         let len = file.len().unwrap();
         for (at, byte) in edits {
             file.write_at(&[byte], at as u64 % len).unwrap();
@@ -405,7 +405,7 @@ proptest! {
 #[test]
 fn an_abandoned_table_leaves_no_file() {
     let dir = TempDir::new().unwrap();
-    let mut builder = TableBuilder::create(&StdEnv, &path(&dir), 7, TableOptions::default()).unwrap();
+    let mut builder = TableBuilder::create(&Env::current(), &path(&dir), 7, TableOptions::default()).unwrap();
     builder.add(b"a", put(1), b"1").unwrap();
     builder.abandon().unwrap();
     assert!(!path(&dir).exists());
@@ -415,7 +415,7 @@ fn an_abandoned_table_leaves_no_file() {
 fn a_file_that_exists_is_not_overwritten() {
     let dir = TempDir::new().unwrap();
     std::fs::write(path(&dir), b"precious").unwrap();
-    assert!(TableBuilder::create(&StdEnv, &path(&dir), 7, TableOptions::default()).is_err());
+    assert!(TableBuilder::create(&Env::current(), &path(&dir), 7, TableOptions::default()).is_err());
     assert_eq!(std::fs::read(path(&dir)).unwrap(), b"precious");
 }
 
@@ -423,7 +423,7 @@ fn a_file_that_exists_is_not_overwritten() {
 #[should_panic(expected = "keys out of order")]
 fn out_of_order_entries_panic() {
     let dir = TempDir::new().unwrap();
-    let mut builder = TableBuilder::create(&StdEnv, &path(&dir), 7, TableOptions::default()).unwrap();
+    let mut builder = TableBuilder::create(&Env::current(), &path(&dir), 7, TableOptions::default()).unwrap();
     builder.add(b"a", put(1), b"1").unwrap();
     let _ = builder.add(b"a", put(2), b"2");
 }
@@ -433,7 +433,7 @@ fn compaction_reads_do_not_fill_the_cache() {
     let dir = TempDir::new().unwrap();
     write(&path(&dir), TableOptions::default(), &sample_entries(2000));
     let cache = BlockCache::new(1 << 20);
-    let table = Arc::new(Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap());
+    let table = Arc::new(Table::open(&Env::current(), &path(&dir), 7, None, cache.clone()).unwrap());
     let mut iter = table.iter(false);
     iter.seek_to_first().unwrap();
     while iter.valid() {
@@ -451,7 +451,7 @@ fn readahead_does_not_decode_cached_blocks() {
     let dir = TempDir::new().unwrap();
     write(&path(&dir), TableOptions::default(), &sample_entries(20_000));
     let cache = BlockCache::new(16 << 20);
-    let table = Arc::new(Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap());
+    let table = Arc::new(Table::open(&Env::current(), &path(&dir), 7, None, cache.clone()).unwrap());
     let scan = || {
         let mut iter = table.iter(true);
         iter.seek_to_first().unwrap();
@@ -498,7 +498,7 @@ fn partitioned_index_matches_unpartitioned() {
         // Use ranges that cross partition boundaries or end near them.
         for range in entries.windows(300).step_by(211) {
             let limits = Arc::new(Limits { low: range[0].0.clone(), high: range[299].0.clone() });
-            let walked = |table: &Arc<Table<StdEnv>>| {
+            let walked = |table: &Arc<Table>| {
                 let mut iter = table.iter(true).within(Some(limits.clone()));
                 let mut seen = Vec::new();
                 iter.seek_to_first().unwrap();
@@ -525,7 +525,7 @@ fn a_cold_lookup_reads_one_partition_and_one_block() {
     let dir = TempDir::new().unwrap();
     write_partitioned(&path(&dir), options, Some(0), &entries);
     let cache = BlockCache::new(1 << 20);
-    let table = Table::open(&StdEnv, &path(&dir), 7, None, cache.clone()).unwrap();
+    let table = Table::open(&Env::current(), &path(&dir), 7, None, cache.clone()).unwrap();
     let reads_after = |key: &[u8]| {
         table.get(key, SeqNum::MAX).unwrap();
         (cache.partition_lookups().1, cache.reads())
@@ -568,7 +568,7 @@ fn corrupt_partition_fails_lookups_but_is_salvageable() {
 
     assert!((1..100).contains(&failed) && table.corruption.get().is_some(), "{failed} lookups have failed");
 
-    let mut salvage = Salvage::open(&StdEnv, &path, 7, None).unwrap();
+    let mut salvage = Salvage::open(&Env::current(), &path, 7, None).unwrap();
     let mut found = 0;
     let mut count = |_, block: &format::Block<'_>| {
         found += block.len();

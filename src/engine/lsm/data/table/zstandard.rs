@@ -3,7 +3,7 @@
 //! Creating a zstd context takes ten times as long as processing a block, so contexts are pooled. Each pool grows to
 //! the peak number of concurrent users.
 //!
-//! The pools do not use [`Env`](crate::env::Env) locks, because a thread never blocks while holding one.
+//! The pools do not use [`Env`](aidb_env::Env) locks, because a thread never blocks while holding one.
 
 use crate::base::zstandard::{Compressor, Decompressor, USUAL_LEVEL};
 use parking_lot::Mutex;

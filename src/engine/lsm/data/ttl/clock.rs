@@ -22,8 +22,8 @@
 //! **Limit:** a wall clock error of less than a year at open goes undetected.
 
 use crate::base::Result;
-use crate::env::Env;
-use crate::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A longer apparent downtime counts as a leap, because the wall clock may have been wrong at either end.
@@ -85,7 +85,7 @@ pub(in crate::lsm) struct Clock {
 
 impl Clock {
     /// Creates a clock that resumes from `last`, which is `None` if no value has ever had a TTL.
-    pub(in crate::lsm) fn new<E: Env>(env: &E, last: Option<Reading>) -> Clock {
+    pub(in crate::lsm) fn new(env: &Env, last: Option<Reading>) -> Clock {
         let Some(last) = last else { return Clock::default() };
         let (time, leap) = last.resume_at(env.wall().0);
         let clock = Clock { leap: leap.into(), wall_ahead: last.wall.wrapping_sub(last.time), ..Clock::default() };
@@ -101,7 +101,7 @@ impl Clock {
 
     /// Returns how many microseconds the wall clock is ahead, or `None` if no value has ever had a TTL. Less than a
     /// second counts as zero, so that converted times do not jitter.
-    pub(in crate::lsm) fn skew<E: Env>(&self, env: &E) -> Option<i64> {
+    pub(in crate::lsm) fn skew(&self, env: &Env) -> Option<i64> {
         let skew = self.is_used().then(|| env.wall().0.wrapping_sub(self.now(env)).cast_signed())?;
         Some(if skew.unsigned_abs() < SKEW_MIN { 0 } else { skew })
     }
@@ -116,9 +116,9 @@ impl Clock {
     ///
     /// # Errors
     /// Propagates any error from `record`, leaving the clock unchanged.
-    pub(in crate::lsm) fn start<E: Env>(
+    pub(in crate::lsm) fn start(
         &self,
-        env: &E,
+        env: &Env,
         record: impl FnOnce((Option<u64>, Option<u64>)) -> Result<()>,
     ) -> Result<()> {
         if !self.is_used() {
@@ -129,7 +129,7 @@ impl Clock {
         Ok(())
     }
 
-    fn set<E: Env>(&self, env: &E, time: u64) {
+    fn set(&self, env: &Env, time: u64) {
         let origin = time.wrapping_sub(uptime(env));
         // If threads race, the first one wins.
         let _ = self.origin.compare_exchange(0, origin, Ordering::AcqRel, Ordering::Acquire);
@@ -144,12 +144,12 @@ impl Clock {
     /// Returns the current time, or 0 if nothing ever expires. A reader calls this after it has loaded its data
     /// sources.
     #[inline]
-    pub(in crate::lsm) fn now<E: Env>(&self, env: &E) -> u64 {
+    pub(in crate::lsm) fn now(&self, env: &Env) -> u64 {
         if self.is_used() { self.read(env) } else { 0 }
     }
 
     /// Returns the fields `clock` and `wall` for the MANIFEST.
-    pub(in crate::lsm) fn to_record<E: Env>(&self, env: &E) -> (Option<u64>, Option<u64>) {
+    pub(in crate::lsm) fn to_record(&self, env: &Env) -> (Option<u64>, Option<u64>) {
         match self.leap() {
             _ if !self.is_used() => (None, None),
             0 => self.with_leap(env),
@@ -161,19 +161,19 @@ impl Clock {
     }
 
     /// Like [`to_record`](Self::to_record), but includes the leap, as readers do.
-    pub(in crate::lsm) fn with_leap<E: Env>(&self, env: &E) -> (Option<u64>, Option<u64>) {
+    pub(in crate::lsm) fn with_leap(&self, env: &Env) -> (Option<u64>, Option<u64>) {
         Reading { time: self.read(env), wall: env.wall().0 }.fields()
     }
 
     #[cold]
-    fn read<E: Env>(&self, env: &E) -> u64 {
-        planted!(env, "ttl_clock_goes_back" => return env.wall().0);
+    fn read(&self, env: &Env) -> u64 {
+        planted!("ttl_clock_goes_back" => return env.wall().0);
         self.origin.load(Ordering::Acquire).wrapping_add(uptime(env))
     }
 }
 
 /// Returns the uptime in microseconds.
-fn uptime<E: Env>(env: &E) -> u64 {
+fn uptime(env: &Env) -> u64 {
     env.uptime().0 / 1000
 }
 
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn steps_of_the_wall_clock_change_nothing_while_the_engine_is_open() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let clock = Clock::default();
         assert_eq!((clock.now(&env), clock.to_record(&env)), (0, (None, None)), "no value expires");
         env.set_wall(10 * SECOND);
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn downtime_is_measured_by_the_wall_clock() {
-        let env = TestEnv::below();
+        let env = TestEnv::default();
         let opened = |last: Reading, wall: u64| {
             env.set_wall(wall);
             Clock::new(&env, Some(last)).now(&env)

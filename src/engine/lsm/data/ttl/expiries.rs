@@ -7,7 +7,6 @@
 
 use super::format;
 use crate::base::sort::SharedSort;
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 
 /// Summarizes when a table's values expire. Times are in microseconds since 1970-01-01 UTC.
@@ -52,7 +51,7 @@ impl Sample {
     pub(in crate::lsm) fn note(&mut self, value: &[u8]) {
         let Some((time, _)) = format::decode(value) else { return };
         if self.count.is_multiple_of(1 << self.stride_log2) {
-            if knobs::EXPIRY_SAMPLES_MAX.is_reached(&CurrentEnv, self.times.len()) {
+            if knobs::EXPIRY_SAMPLES_MAX.is_reached(self.times.len()) {
                 let mut at = 0..;
                 self.times.retain(|_| at.next().is_some_and(|at: u32| at.is_multiple_of(2)));
                 self.stride_log2 += 1;
@@ -82,7 +81,7 @@ mod tests {
         for time in times {
             sample.note(&time.to_le_bytes());
         }
-        assert!(sample.times.len() <= knobs::EXPIRY_SAMPLES_MAX.get(&CurrentEnv));
+        assert!(sample.times.len() <= knobs::EXPIRY_SAMPLES_MAX.get());
         sample.finish()
     }
 

@@ -2,7 +2,6 @@
 
 use super::{Expiry, ReadPoint, format};
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::StdEnv;
 use crate::lsm::config::merge::{Append, Merger};
 use crate::lsm::core::compaction::{Read, Rewrite};
 use crate::lsm::data::internal_iterator::testing::VecIterator;
@@ -94,7 +93,7 @@ fn compact(layers: &[Entries], readers: &[ReadPoint], top: bool, bottom: bool, b
     let mut iter = iterator(layers);
     let mut written = Entries::new();
     let mut rewrite =
-        Rewrite::new(&StdEnv, readers.to_vec(), None, merger(), None, Arc::default()).between(|_, _| below, |_| !top);
+        Rewrite::new(readers.to_vec(), None, merger(), None, Arc::default()).between(|_, _| below, |_| !top);
     let mut out = |(key, tag, value): Read<'_>| {
         written.push((key.to_vec(), tag, value.to_vec()));
         Ok(())

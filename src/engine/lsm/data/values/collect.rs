@@ -18,7 +18,6 @@
 
 use super::{LiveBlobFile, ValueFiles};
 use crate::base::sort::SharedSort;
-use crate::env::Env;
 use crate::lsm::data::table::Table;
 
 /// The threshold at which a blob file is garbage collected.
@@ -45,7 +44,7 @@ pub(in crate::lsm) struct WastefulFile {
     pub(in crate::lsm) garbage_bytes: u64,
 }
 
-impl<E: Env> LiveBlobFile<E> {
+impl LiveBlobFile {
     fn needs_collection(&self, threshold: GcThreshold) -> bool {
         let garbage = self.garbage_bytes();
         let total = self.file.info().record_bytes();
@@ -59,10 +58,10 @@ impl<E: Env> LiveBlobFile<E> {
     }
 }
 
-impl<E: Env> ValueFiles<E> {
+impl ValueFiles {
     /// Returns the files to garbage collect, highest garbage ratio first.
     pub(in crate::lsm) fn wanted(&self, threshold: GcThreshold) -> Vec<WastefulFile> {
-        let wasteful = |blob: &LiveBlobFile<E>| WastefulFile {
+        let wasteful = |blob: &LiveBlobFile| WastefulFile {
             file_no: blob.used.file_no,
             live_bytes: blob.used.bytes,
             garbage_bytes: blob.garbage_bytes(),
@@ -80,7 +79,7 @@ impl<E: Env> ValueFiles<E> {
     }
 
     /// Returns whether rewriting `table` may move any values out of the file.
-    pub(in crate::lsm) fn can_relocate(&self, table: &Table<E>, file_no: u64) -> bool {
+    pub(in crate::lsm) fn can_relocate(&self, table: &Table, file_no: u64) -> bool {
         let has_failed = table.unreadable_blobs.get().is_some_and(|files| files.contains(&file_no));
         table.info().refers_to(file_no) && !(has_failed && self.is_corrupt(file_no))
     }

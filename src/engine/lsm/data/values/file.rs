@@ -11,8 +11,6 @@ use super::format::{
 };
 use super::readahead::Readahead;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
 use crate::lsm::config::knobs;
 use crate::lsm::data::table::format::{Damage, Seal};
 use crate::lsm::data::table::{Backoff, Compression};
@@ -22,7 +20,8 @@ use crate::lsm::files::file_writer::{Drain, write_out};
 use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::reads::early_reads::{ColdGauge, Extent};
 use crate::lsm::reads::value::Value;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, File, OpenMode, SyncKind, insist, threads};
 use bytes::Bytes;
 use std::fmt;
 use std::io;
@@ -51,9 +50,8 @@ impl ValueFileInfo {
 pub type SeeRecord<'a> = &'a mut dyn FnMut(Reference, &[u8], &[u8]) -> Result<()>;
 
 /// An open blob file.
-pub struct ValueFile<E: Env> {
-    env: E,
-    pub(in crate::lsm) file: <E::Disk as Disk>::File,
+pub struct ValueFile {
+    pub(in crate::lsm) file: File,
     path: PathBuf,
     cache: BlockCache,
     info: ValueFileInfo,
@@ -61,14 +59,14 @@ pub struct ValueFile<E: Env> {
     pub(in crate::lsm) corruption: CorruptionFlag,
 }
 
-impl<E: Env> ValueFile<E> {
+impl ValueFile {
     /// Opens the file at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted
     /// file.
     ///
     /// # Errors
     /// The file is unreadable or has a corrupt header or footer, or [`Key`](crate::ErrorKind::Key) if its key is
     /// missing.
-    pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<ValueFile<E>> {
+    pub fn open(env: &Env, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<ValueFile> {
         let mut opened = ValueFile::open_unchecked(env, path, file_no, cache)?;
         opened.info.records = opened.check_ends()?.records;
         opened.read_key(keys)?;
@@ -76,12 +74,11 @@ impl<E: Env> ValueFile<E> {
     }
 
     /// Opens the file without reading it, leaving the encryption key and record count unset.
-    fn open_unchecked(env: &E, path: &Path, file_no: u64, cache: BlockCache) -> Result<ValueFile<E>> {
+    fn open_unchecked(env: &Env, path: &Path, file_no: u64, cache: BlockCache) -> Result<ValueFile> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
         let info = ValueFileInfo { file_no, file_bytes, records: 0 };
         Ok(ValueFile {
-            env: env.clone(),
             file,
             path: path.to_path_buf(),
             corruption: CorruptionFlag::new(&cache),
@@ -97,11 +94,11 @@ impl<E: Env> ValueFile<E> {
     /// # Errors
     /// The file cannot be opened, or its key is missing.
     pub(in crate::lsm) fn open_damaged(
-        env: &E,
+        env: &Env,
         path: &Path,
         file_no: u64,
         keys: Option<&KeyRing>,
-    ) -> Result<(ValueFile<E>, Option<Error>)> {
+    ) -> Result<(ValueFile, Option<Error>)> {
         let cache = BlockCache::new(0);
         let damage = match insist(|| ValueFile::open(env, path, file_no, keys, cache.clone())) {
             Err(error) if *error.kind() != ErrorKind::Key => error,
@@ -175,7 +172,7 @@ impl<E: Env> ValueFile<E> {
         let Reference { file_no, offset, .. } = reference;
         assert_eq!(file_no, self.info.file_no, "a reference to another file");
         let cached = if fill_cache {
-            self.cache.get_on(self.env.lane(), file_no, offset)
+            self.cache.get_on(threads::lane(), file_no, offset)
         } else {
             self.cache.peek(file_no, offset)
         };
@@ -198,7 +195,7 @@ impl<E: Env> ValueFile<E> {
 
         let damaged = |damage: Damage| self.corruption.note(Error::corruption(&self.path, offset, damage));
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
-        planted!(self.env, "value_of_another_key" => let stored_key = key);
+        planted!("value_of_another_key" => let stored_key = key);
         if stored_key != key {
             return Err(damaged("the referenced value belongs to another key"));
         }
@@ -263,7 +260,7 @@ impl<E: Env> ValueFile<E> {
 
     fn unseal(&self, stored: Vec<u8>, at: u64) -> Result<Bytes> {
         let seal = Seal::new(self.info.file_no, self.key.as_ref());
-        planted!(self.env, "block_crc_unchecked" => let seal = Seal { checks: false, ..seal });
+        planted!("block_crc_unchecked" => let seal = Seal { checks: false, ..seal });
         seal.unseal_owned(stored, at).map_err(|damage| Error::corruption(&self.path, at, damage))
     }
 
@@ -311,16 +308,15 @@ impl<E: Env> ValueFile<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for ValueFile<E> {
+impl fmt::Debug for ValueFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ValueFile").field("path", &self.path).field("info", &self.info).finish_non_exhaustive()
     }
 }
 
 /// Writes a blob file, one record at a time.
-pub struct ValueFileWriter<E: Env> {
-    env: E,
-    file: <E::Disk as Disk>::File,
+pub struct ValueFileWriter {
+    file: File,
     path: PathBuf,
     file_no: u64,
     key: Option<FileKey>,
@@ -333,42 +329,29 @@ pub struct ValueFileWriter<E: Env> {
     records: u64,
 }
 
-impl<E: Env> ValueFileWriter<E> {
+impl ValueFileWriter {
     /// Creates the file at `path`, which must not exist, encrypted with the current key of `keys`. The caller syncs the
     /// directory.
     ///
     /// # Errors
     /// The file exists or cannot be created.
     pub fn create(
-        env: &E,
+        env: &Env,
         path: &Path,
         file_no: u64,
         compression: Compression,
         keys: Option<&KeyRing>,
-    ) -> Result<ValueFileWriter<E>> {
+    ) -> Result<ValueFileWriter> {
         let key = FileKey::create(env, keys, FileKind::Values, file_no);
         let file = env.disk().open(path, OpenMode::CreateNew).map_err(|error| Error::io("create", path, error))?;
         let mut buffer = Vec::new();
         put_header(&mut buffer, file_no, key.as_ref().map(FileKey::header));
-        let env = env.clone();
         let path = path.to_path_buf();
         let payload = Vec::new();
         let backoff = Backoff::default();
         let buffer_offset = 0;
         let records = 0;
-        Ok(ValueFileWriter {
-            env,
-            file,
-            path,
-            file_no,
-            key,
-            compression,
-            backoff,
-            buffer,
-            buffer_offset,
-            payload,
-            records,
-        })
+        Ok(ValueFileWriter { file, path, file_no, key, compression, backoff, buffer, buffer_offset, payload, records })
     }
 
     /// Returns the current length of the file.
@@ -387,7 +370,7 @@ impl<E: Env> ValueFileWriter<E> {
         self.backoff.note(self.payload.len(), reference.bytes);
         self.records += 1;
         // Release the extra capacity that a huge value may have left behind.
-        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv));
+        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get());
         self.write_out(Drain::IfFull)?;
         Ok(reference)
     }
@@ -405,7 +388,7 @@ impl<E: Env> ValueFileWriter<E> {
         footer.encode(&mut self.buffer, self.file_no);
         self.write_out(Drain::All)?;
         let info = ValueFileInfo { file_no: self.file_no, file_bytes: self.buffer_offset, records: self.records };
-        planted!(self.env, "value_file_not_synced" => return Ok(info));
+        planted!("value_file_not_synced" => return Ok(info));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
         Ok(info)
     }

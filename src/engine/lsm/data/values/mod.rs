@@ -23,7 +23,7 @@
 //!   length.
 //! - A file is removed once no version in use refers to it. Iterators, snapshots and checkpoints keep versions in use.
 //!
-//! [`validate_integrity`](crate::lsm::Engine::validate_integrity) checks all of these except the last, by following
+//! [`validate_integrity`](crate::lsm::DB::validate_integrity) checks all of these except the last, by following
 //! every reference.
 //!
 //! Sources: WiscKey (Lu et al., FAST 2016); RocksDB `db/blob`; Pebble `internal/manifest/blob_metadata.go`, for the
@@ -50,10 +50,9 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::reads::early_reads::ReadPlan;
 use crate::lsm::reads::value::Value;
-use crate::planted;
+use aidb_env::planted;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -119,34 +118,24 @@ pub(in crate::lsm) trait ValueLoader: Send + Sync {
 }
 
 /// A blob file, along with how much of it is still referenced.
-struct LiveBlobFile<E: Env> {
-    file: Arc<ValueFile<E>>,
+#[derive(Clone)]
+struct LiveBlobFile {
+    file: Arc<ValueFile>,
     /// The total references from all tables.
     used: ValueUse,
 }
 
-impl<E: Env> Clone for LiveBlobFile<E> {
-    fn clone(&self) -> LiveBlobFile<E> {
-        LiveBlobFile { file: Arc::clone(&self.file), used: self.used }
-    }
-}
-
-impl<E: Env> LiveBlobFile<E> {
+impl LiveBlobFile {
     fn garbage_bytes(&self) -> u64 {
         self.file.info().record_bytes().saturating_sub(self.used.bytes)
     }
 }
 
 /// The blob files that a version's tables refer to.
-pub(in crate::lsm) struct ValueFiles<E: Env>(SortedMap<u64, LiveBlobFile<E>>);
+#[derive(Default)]
+pub(in crate::lsm) struct ValueFiles(SortedMap<u64, LiveBlobFile>);
 
-impl<E: Env> Default for ValueFiles<E> {
-    fn default() -> ValueFiles<E> {
-        ValueFiles(SortedMap::new())
-    }
-}
-
-impl<E: Env> ValueFiles<E> {
+impl ValueFiles {
     /// Returns the blob files that are live after replacing the `removed` tables with the `added` ones, which may refer
     /// to existing files or to those in `new`.
     ///
@@ -154,11 +143,10 @@ impl<E: Env> ValueFiles<E> {
     /// Fails with the file number if a referenced file is missing or has more references than records.
     pub(in crate::lsm) fn apply<'a>(
         &self,
-        env: &E,
         removed: impl Iterator<Item = &'a TableInfo>,
         added: impl Iterator<Item = &'a TableInfo>,
-        new: &[Arc<ValueFile<E>>],
-    ) -> Result<ValueFiles<E>, (u64, Damage)> {
+        new: &[Arc<ValueFile>],
+    ) -> Result<ValueFiles, (u64, Damage)> {
         let mut files = self.0.clone();
         for file in new {
             let file_no = file.info().file_no;
@@ -179,7 +167,7 @@ impl<E: Env> ValueFiles<E> {
         for used in removed.concat_map(|table| &table.values) {
             // A planted bug may have removed the file.
             let Some(blob) = files.get_mut(&used.file_no) else { continue };
-            planted!(env, "value_garbage_counted_twice" => let used =
+            planted!("value_garbage_counted_twice" => let used =
                 &ValueUse { records: 2 * used.records, bytes: 2 * used.bytes, ..*used });
             blob.used.records = blob.used.records.saturating_sub(used.records);
             blob.used.bytes = blob.used.bytes.saturating_sub(used.bytes);
@@ -197,7 +185,7 @@ impl<E: Env> ValueFiles<E> {
     }
 
     /// Iterates over the blob files.
-    pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = &Arc<ValueFile>> {
         self.0.values().map(|blob| &blob.file)
     }
 
@@ -207,15 +195,12 @@ impl<E: Env> ValueFiles<E> {
     }
 
     /// Returns the file with that number.
-    pub(in crate::lsm) fn file(&self, file_no: u64) -> Option<&Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn file(&self, file_no: u64) -> Option<&Arc<ValueFile>> {
         self.0.get(&file_no).map(|blob| &blob.file)
     }
 
     /// Returns the files that are not in `other`.
-    pub(in crate::lsm) fn without<'a>(
-        &'a self,
-        other: &'a ValueFiles<E>,
-    ) -> impl Iterator<Item = &'a Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn without<'a>(&'a self, other: &'a ValueFiles) -> impl Iterator<Item = &'a Arc<ValueFile>> {
         self.files().filter(|file| !other.0.contains_key(&file.info().file_no))
     }
 
@@ -246,7 +231,7 @@ impl<E: Env> ValueFiles<E> {
     }
 
     /// Returns the file that `reference` points into.
-    pub(in crate::lsm) fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn source(&self, reference: Reference) -> Result<&Arc<ValueFile>> {
         let corruption = || self.corruption(reference.file_no, "the blob file that holds the value is missing");
         self.file(reference.file_no).ok_or_else(corruption)
     }
@@ -276,7 +261,7 @@ impl<E: Env> ValueFiles<E> {
     ///
     /// # Errors
     /// The first invalid reference.
-    pub(in crate::lsm) fn verify(&self, table: &Arc<Table<E>>) -> Result<u64> {
+    pub(in crate::lsm) fn verify(&self, table: &Arc<Table>) -> Result<u64> {
         if table.info().values.is_empty() {
             return Ok(0);
         }
@@ -303,7 +288,7 @@ impl<E: Env> ValueFiles<E> {
     }
 }
 
-impl<E: Env> ValueLoader for ValueFiles<E> {
+impl ValueLoader for ValueFiles {
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool, ahead: &mut Readahead) -> Result<Value> {
         let reference = Reference::decode(reference).map_err(|damage| self.corruption(0, damage))?;
         self.source(reference)?.get_with(reference, key, fill_cache, Some(ahead))

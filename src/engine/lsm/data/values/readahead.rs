@@ -1,7 +1,6 @@
 //! [`Readahead`] lets a cursor fetch consecutive small blob records with one read.
 
 use super::format::Reference;
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 
 /// One cursor's buffer of unverified bytes from a blob file.
@@ -29,8 +28,8 @@ impl Readahead {
         self.next = offset.checked_add(bytes)?;
 
         if self.next > self.buffer_offset + self.buffer.len() as u64 {
-            let wanted = knobs::BLOB_READAHEAD_BYTES_MAX.cap(&CurrentEnv, offset - self.first);
-            if knobs::BLOB_READAHEAD_RECORD_BYTES_MAX.is_exceeded(&CurrentEnv, bytes) || wanted < 2 * bytes {
+            let wanted = knobs::BLOB_READAHEAD_BYTES_MAX.cap(offset - self.first);
+            if knobs::BLOB_READAHEAD_RECORD_BYTES_MAX.is_exceeded(bytes) || wanted < 2 * bytes {
                 return None;
             }
             self.buffer = read(offset, wanted)?;

@@ -23,8 +23,9 @@ pub mod format;
 
 use super::file_names::{COLD, CURRENT, FileType};
 use super::gate;
+use crate::base::file_check::{hold_and_lock, hold_if_present};
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, hold_and_lock, hold_if_present, read_file, write_file_atomic};
+use aidb_env::{DirLock, Env, read_file, write_file_atomic};
 use format::Mark;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,12 +34,12 @@ use std::path::{Path, PathBuf};
 ///
 /// The last level holds 90% of a large database and is read least often. Compactions write its tables to the cold
 /// directory, while the WAL, MANIFEST and higher levels stay in the main one. After you change these options, tables
-/// move as they are rewritten, or immediately with [`Engine::force_compaction`](crate::lsm::Engine::force_compaction).
+/// move as they are rewritten, or immediately with [`DB::force_compaction`](crate::lsm::DB::force_compaction).
 ///
 /// - **To move the directory:** close the engine, move the directory with all its files, and open the engine with the
 ///   new path.
 /// - **To stop using it:** open the engine with `levels: 0` and call
-///   [`force_compaction`](crate::lsm::Engine::force_compaction). From then on leave
+///   [`force_compaction`](crate::lsm::DB::force_compaction). From then on leave
 ///   [`Options::cold`](crate::lsm::Options::cold) out.
 ///
 /// Checkpoints and backups hold all tables in one directory.
@@ -106,7 +107,7 @@ enum MarkerFile {
 }
 
 impl MarkerFile {
-    fn read<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
+    fn read(env: &Env, dir: &Path) -> Result<MarkerFile> {
         match MarkerFile::read_any(env, dir)? {
             MarkerFile::Valid(marker) if is_explanation(&marker) => Ok(MarkerFile::Missing),
             marker => Ok(marker),
@@ -114,7 +115,7 @@ impl MarkerFile {
     }
 
     /// Like [`read`](Self::read), but also accepts a file that only explains a format marker.
-    fn read_any<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
+    fn read_any(env: &Env, dir: &Path) -> Result<MarkerFile> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
             Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Corrupt, MarkerFile::Valid)),
@@ -139,7 +140,7 @@ fn is_explanation(marker: &Mark) -> bool {
 
 /// Writes the `COLD` file that explains `marker`, unless `dir` has a cold directory. Errors are ignored, because the
 /// format marker is effective without its explanation.
-pub(in crate::lsm) fn explain_marker<E: Env>(env: &E, dir: &Path, marker: &gate::Mark) {
+pub(in crate::lsm) fn explain_marker(env: &Env, dir: &Path, marker: &gate::Mark) {
     let expected = explanation_of(marker);
     let needs_write = match MarkerFile::read_any(env, dir) {
         Ok(MarkerFile::Valid(existing)) => is_explanation(&existing) && existing != expected,
@@ -152,13 +153,13 @@ pub(in crate::lsm) fn explain_marker<E: Env>(env: &E, dir: &Path, marker: &gate:
 }
 
 /// Returns the format marker that the `COLD` file explains.
-pub(in crate::lsm) fn explained_marker<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
+pub(in crate::lsm) fn explained_marker(env: &Env, dir: &Path) -> Option<gate::Mark> {
     let existing = MarkerFile::read_any(env, dir).ok()?.marker().filter(is_explanation)?;
     gate::Mark::from_explanation(existing.other.to_str()?)
 }
 
 /// Removes the explanation of a removed format marker, which an older `aidb` CLI would mistake for a path.
-pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
+pub(in crate::lsm) fn remove_explanation(env: &Env, dir: &Path) -> Result<()> {
     if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Valid(existing) if is_explanation(&existing)) {
         return Ok(());
     }
@@ -168,18 +169,18 @@ pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<
 }
 
 /// A verified pairing of a main directory with its locked cold directory.
-pub(in crate::lsm) struct Pair<E: Env> {
+pub(in crate::lsm) struct Pair {
     /// The `COLD` files to write because they are missing or out of date.
     markers: Vec<(PathBuf, Mark)>,
     /// The cold directory, if its `COLD` file is up to date but may not be durable, because the open that wrote it may
     /// have ended before syncing the directory. Installing the first cold table syncs it too.
     unsynced_dir: Option<PathBuf>,
-    pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
+    pub(in crate::lsm) lock: DirLock,
     /// The environment that holds both directories.
-    pub(in crate::lsm) env: E,
+    pub(in crate::lsm) env: Env,
 }
 
-impl<E: Env> Pair<E> {
+impl Pair {
     /// Locks the cold directory and verifies that it belongs to the engine in `dir`. `cold_tables` is the number of
     /// cold tables in the MANIFEST.
     ///
@@ -188,11 +189,11 @@ impl<E: Env> Pair<E> {
     /// directory is missing or belongs to another engine. May also return [`Locked`](crate::ErrorKind::Locked) or an
     /// I/O error.
     pub(in crate::lsm) fn lock(
-        env: &E,
+        env: &Env,
         dir: &Path,
         cold: Option<&ColdStorage>,
         cold_tables: usize,
-    ) -> Result<Option<Pair<E>>> {
+    ) -> Result<Option<Pair>> {
         let Some(cold) = cold else {
             return if cold_tables == 0 { Ok(None) } else { Err(missing_dir_error(env, dir, None, cold_tables)) };
         };
@@ -232,7 +233,7 @@ impl<E: Env> Pair<E> {
     }
 
     /// Writes and syncs any outdated `COLD` files. Must be called before a table is written to the cold directory.
-    pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
+    pub(in crate::lsm) fn settle(&self, env: &Env) -> Result<()> {
         for (dir, marker) in &self.markers {
             let path = dir.join(COLD);
             let written = write_file_atomic(env.disk(), &path, marker.encode().as_bytes());
@@ -246,7 +247,7 @@ impl<E: Env> Pair<E> {
 }
 
 /// Returns the cold storage options that the engine in `dir` was last opened with.
-pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
+pub(in crate::lsm) fn last_used(env: &Env, dir: &Path) -> Result<Option<ColdStorage>> {
     match MarkerFile::read(env, dir)? {
         MarkerFile::Missing => Ok(None),
         MarkerFile::Valid(marker) => Ok(Some(ColdStorage { dir: marker.other, levels: marker.levels })),
@@ -261,7 +262,7 @@ pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<Co
 }
 
 /// Returns `given`, or else the cold storage options that the engine in `dir` was last opened with.
-pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
+pub(in crate::lsm) fn known(env: &Env, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
     let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir), |given| Ok(Some(given)))? else {
         return Ok(None);
     };
@@ -274,7 +275,7 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
 }
 
 /// Returns an environment that holds `dir` and its cold directory for read-only access.
-pub(in crate::lsm) fn hold_both<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<E> {
+pub(in crate::lsm) fn hold_both(env: &Env, dir: &Path, given: Option<&ColdStorage>) -> Result<Env> {
     let env = hold_if_present(env, dir)?;
     // If the cold directory is needed and cannot be found, `find` reports why.
     let cold = given.cloned().or_else(|| last_used(&env, dir).ok()?);
@@ -282,8 +283,8 @@ pub(in crate::lsm) fn hold_both<E: Env>(env: &E, dir: &Path, given: Option<&Cold
 }
 
 /// Locates the cold directory for read-only access. `cold_tables` is the number of cold tables in the MANIFEST.
-pub(in crate::lsm) fn find<E: Env>(
-    env: &E,
+pub(in crate::lsm) fn find(
+    env: &Env,
     dir: &Path,
     given: Option<&ColdStorage>,
     cold_tables: usize,
@@ -298,7 +299,7 @@ pub(in crate::lsm) fn find<E: Env>(
 }
 
 /// Returns false if `dir` is missing, or holds neither a table nor a `COLD` file.
-fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
+fn is_in_use(env: &Env, dir: &Path) -> Result<bool> {
     match env.disk().list(dir) {
         Ok(entries) => Ok(entries
             .iter()
@@ -310,8 +311,8 @@ fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
 }
 
 /// Uses the `COLD` files to verify that the locked directory `cold` belongs to the engine in `dir`.
-fn check_ownership<E: Env>(
-    env: &E,
+fn check_ownership(
+    env: &Env,
     dir: &Path,
     main_marker: &MarkerFile,
     cold: &Path,
@@ -369,7 +370,7 @@ fn check_ownership<E: Env>(
 
 /// Returns true if `marker` points to a directory that still holds an engine other than the one being opened. The two can
 /// be told apart because the caller already holds its own directory lock.
-fn has_original<E: Env>(env: &E, marker: &Mark) -> bool {
+fn has_original(env: &Env, marker: &Mark) -> bool {
     let existing = MarkerFile::read(env, &marker.other).ok().and_then(MarkerFile::marker);
     let is_paired = existing.is_some_and(|existing| existing.pair == marker.pair);
     is_paired
@@ -388,7 +389,7 @@ fn wrong_owner_error(cold: &Path, cold_marker: &Mark) -> Error {
 }
 
 /// Returns the error for cold tables whose directory was not configured or is not at the `given` path.
-fn missing_dir_error<E: Env>(env: &E, dir: &Path, given: Option<&Path>, cold_tables: usize) -> Error {
+fn missing_dir_error(env: &Env, dir: &Path, given: Option<&Path>, cold_tables: usize) -> Error {
     let main_marker = MarkerFile::read(env, dir).ok().and_then(MarkerFile::marker);
     let dir = dir.display();
     let last = main_marker.map_or("location unknown".into(), |main_marker| main_marker.other.display().to_string());

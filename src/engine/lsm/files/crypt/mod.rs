@@ -43,9 +43,9 @@ pub use crate::log::KeyRing;
 pub use format::{KEY_HEADER_BYTES, KeyHeader};
 
 use crate::base::Result;
-use crate::env::Env;
 use crate::log::crypt::{KeyScope, Purpose, SegmentKey, current_key, find_key};
-use crate::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use std::path::Path;
 
 /// Size of the authentication tag that follows each encrypted chunk.
@@ -91,14 +91,14 @@ fn scope(kind: FileKind, file_no: u64, key_id: u32, salt: [u8; 16]) -> KeyScope 
     KeyScope { purpose: kind.purpose(), key_id, log_id: [0; 16], segment_no: file_no, epoch: 0, salt }
 }
 
-fn new_salt<E: Env>(env: &E) -> [u8; 16] {
-    planted!(env, "encryption_salt_reused" => return [0; 16]);
+fn new_salt(env: &Env) -> [u8; 16] {
+    planted!("encryption_salt_reused" => return [0; 16]);
     crate::log::random_bytes(env)
 }
 
 impl FileKey {
     /// Derives a key for a new file from the ring's current key. Returns `None` if the file is not to be encrypted.
-    pub fn create<E: Env>(env: &E, keys: Option<&KeyRing>, kind: FileKind, file_no: u64) -> Option<FileKey> {
+    pub fn create(env: &Env, keys: Option<&KeyRing>, kind: FileKind, file_no: u64) -> Option<FileKey> {
         let ring = keys?;
         let salt = new_salt(env);
         let key = current_key(ring, &scope(kind, file_no, ring.current(), salt))?;
@@ -153,7 +153,6 @@ impl FileKey {
 mod tests {
     use super::*;
     use crate::base::ErrorKind;
-    use crate::env::StdEnv;
 
     fn ring(current: u32) -> KeyRing {
         KeyRing::new(current, [(1, [1; 32]), (2, [2; 32])]).unwrap()
@@ -162,7 +161,7 @@ mod tests {
     #[test]
     fn chunks_decrypt_only_at_their_original_offset() {
         let path = Path::new("db/000007.sst");
-        let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Table, 7).unwrap();
+        let key = FileKey::create(&Env::current(), Some(&ring(2)), FileKind::Table, 7).unwrap();
         let mut sealed = b"secret".to_vec();
         let tag = key.seal(4096, b"end", &mut sealed);
         assert_ne!(sealed, b"secret");
@@ -184,15 +183,15 @@ mod tests {
     #[test]
     fn files_with_the_same_number_get_different_keys() {
         let seal = || {
-            let key = FileKey::create(&StdEnv, Some(&ring(1)), FileKind::Table, 7).unwrap();
+            let key = FileKey::create(&Env::current(), Some(&ring(1)), FileKind::Table, 7).unwrap();
             let mut chunk = [0; 32];
             key.seal(0, &[], &mut chunk);
             chunk
         };
         assert_ne!(seal(), seal());
-        assert!(FileKey::create(&StdEnv, None, FileKind::Table, 7).is_none());
+        assert!(FileKey::create(&Env::current(), None, FileKind::Table, 7).is_none());
         assert!(
-            FileKey::create(&StdEnv, Some(&ring(0)), FileKind::Table, 7).is_none(),
+            FileKey::create(&Env::current(), Some(&ring(0)), FileKind::Table, 7).is_none(),
             "key ID 0 must disable encryption"
         );
     }
@@ -200,7 +199,7 @@ mod tests {
     #[test]
     fn a_missing_or_wrong_key_is_reported_with_the_file() {
         let path = Path::new("db/MANIFEST-000007");
-        let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Manifest, 7).unwrap();
+        let key = FileKey::create(&Env::current(), Some(&ring(2)), FileKind::Manifest, 7).unwrap();
         let wrong_key = KeyRing::new(2, [(2, [3; 32])]).unwrap();
         let missing_key = KeyRing::new(1, [(1, [1; 32])]).unwrap();
         for (keys, expected) in [

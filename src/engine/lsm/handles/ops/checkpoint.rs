@@ -15,17 +15,17 @@ use super::files::{LinkOutcome, link_or_copy};
 use super::live_files::LiveFiles;
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::{Disk, Env};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::files::file_names::{table_path, value_path};
 use crate::lsm::files::identity::Identity;
-use crate::lsm::handles::db::Engine;
-use crate::planted;
+use crate::lsm::handles::db::DB;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::fmt;
 use std::path::Path;
 
-/// The result of [`Engine::checkpoint`].
+/// The result of [`DB::checkpoint`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckpointReport {
@@ -54,12 +54,12 @@ impl fmt::Display for CheckpointReport {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Creates a database in `dir` with all data committed so far. It may also include commits made during the call,
     /// but always holds the same prefix of the commit order in every keyspace.
     ///
     /// Tables are hard-linked where possible, which takes almost no time or space, and copied otherwise. Unflushed
-    /// commits are copied from the WAL, so call [`flush`](Engine::flush) first to keep that part small. `dir` must be
+    /// commits are copied from the WAL, so call [`flush`](DB::flush) first to keep that part small. `dir` must be
     /// missing or empty, and can be opened as soon as this method returns.
     ///
     /// ```
@@ -87,7 +87,6 @@ impl<E: Env> Engine<E> {
         self.checkpoint_to(dir.as_ref())
     }
 
-    #[inline(never)]
     fn checkpoint_to(&self, dir: &Path) -> Result<CheckpointReport> {
         let core = self.core();
         core.check_running()?;
@@ -102,21 +101,21 @@ impl<E: Env> Engine<E> {
 }
 
 /// Populates a checkpoint directory.
-struct CheckpointWriter<'a, E: Env> {
-    core: &'a Core<E>,
-    builder: &'a EngineDirBuilder<'a, E>,
-    live: LiveFiles<E>,
+struct CheckpointWriter<'a> {
+    core: &'a Core,
+    builder: &'a EngineDirBuilder<'a>,
+    live: LiveFiles,
 }
 
-impl<'a, E: Env> CheckpointWriter<'a, E> {
+impl<'a> CheckpointWriter<'a> {
     /// Captures the live files, which fixes the checkpoint's point in time.
-    fn new(core: &'a Core<E>, builder: &'a EngineDirBuilder<'a, E>) -> Result<CheckpointWriter<'a, E>> {
+    fn new(core: &'a Core, builder: &'a EngineDirBuilder<'a>) -> Result<CheckpointWriter<'a>> {
         Ok(CheckpointWriter { core, builder, live: LiveFiles::take(core)? })
     }
 
     fn write(self) -> Result<CheckpointReport> {
         let CheckpointWriter { core, builder, ref live } = self;
-        planted!(core.env, "checkpoint_current_first" => {
+        planted!("checkpoint_current_first" => {
             builder.finish(live.next_file, &live.as_edit())?;
             return self.link_files();
         });
@@ -125,7 +124,7 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
         Identity::of_copy(&core.env, parent).write(&core.env, builder.dir())?;
 
         let has_records = live.has_records();
-        planted!(core.env, "checkpoint_without_log" => let has_records = false);
+        planted!("checkpoint_without_log" => let has_records = false);
         if has_records {
             builder.write_log(core.options.wal_segment_bytes, |take| {
                 live.records(&mut |frame| {
@@ -137,9 +136,9 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
         }
 
         let edit = live.as_edit();
-        planted!(core.env, "checkpoint_drops_format_marker" => let edit = VersionEdit { mark: None, ..edit });
+        planted!("checkpoint_drops_format_marker" => let edit = VersionEdit { mark: None, ..edit });
         builder.finish(live.next_file, &edit)?;
-        core.env.reached("lsm.checkpoint");
+        hooks::reached("lsm.checkpoint");
         Ok(report)
     }
 
@@ -165,7 +164,7 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
     fn link(&self, from: &Path, to: &Path, bytes: u64, report: &mut CheckpointReport) -> Result<()> {
         self.core.check_open()?;
         if link_or_copy(&self.core.env, from, to, bytes)? == LinkOutcome::Copied {
-            self.core.env.reached("lsm.checkpoint_copied");
+            hooks::reached("lsm.checkpoint_copied");
             report.copied += 1;
         }
         report.bytes += bytes;

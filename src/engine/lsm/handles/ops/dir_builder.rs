@@ -9,7 +9,6 @@
 //! The new WAL always starts at position 0, regardless of where the source's WAL started.
 
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, read_file, write_file_atomic};
 use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use crate::lsm::data::manifest::Manifest;
 use crate::lsm::data::manifest::format::VersionEdit;
@@ -17,7 +16,8 @@ use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::{
     CURRENT, FileType, IDENTITY, IDENTITY_TEMPORARY, INCOMPLETE, WAL_DIR, is_of_engine,
 };
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{DirEntry, DirLock, Env, read_file, write_file_atomic};
 use std::cell::Cell;
 use std::io;
 use std::path::Path;
@@ -32,16 +32,16 @@ const INCOMPLETE_TEMPORARY: &str = "INCOMPLETE.tmp";
 pub(super) type TakeFrame<'a> = &'a mut dyn FnMut(Frame<'_>) -> Result<()>;
 
 /// A database directory under construction.
-pub(super) struct EngineDirBuilder<'a, E: Env> {
-    env: &'a E,
+pub(super) struct EngineDirBuilder<'a> {
+    env: &'a Env,
     dir: &'a Path,
     keys: Option<&'a KeyRing>,
     /// The end of the WAL, once one has been written.
     wal_end: Cell<Option<Lsn>>,
-    _lock: <E::Disk as Disk>::DirLock,
+    _lock: DirLock,
 }
 
-impl<'a, E: Env> EngineDirBuilder<'a, E> {
+impl<'a> EngineDirBuilder<'a> {
     /// Calls `fill` to build a database in `dir`, and removes the new files if it fails. If `keys` is given, its
     /// current key encrypts the WAL and MANIFEST.
     ///
@@ -49,10 +49,10 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty,
     /// [`Locked`](crate::ErrorKind::Locked) if it is in use; errors of `fill`.
     pub(super) fn fill<T>(
-        env: &'a E,
+        env: &'a Env,
         dir: &'a Path,
         keys: Option<&'a KeyRing>,
-        fill: impl FnOnce(&EngineDirBuilder<'a, E>) -> Result<T>,
+        fill: impl FnOnce(&EngineDirBuilder<'a>) -> Result<T>,
     ) -> Result<T> {
         let builder = EngineDirBuilder::prepare(env, dir, keys)?;
         let filled = builder.mark_incomplete().and_then(|()| fill(&builder));
@@ -62,7 +62,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         filled
     }
 
-    fn prepare(env: &'a E, dir: &'a Path, keys: Option<&'a KeyRing>) -> Result<EngineDirBuilder<'a, E>> {
+    fn prepare(env: &'a Env, dir: &'a Path, keys: Option<&'a KeyRing>) -> Result<EngineDirBuilder<'a>> {
         let disk = env.disk();
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
         let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
@@ -104,7 +104,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
     }
 
     fn mark_incomplete(&self) -> Result<()> {
-        planted!(self.env, "checkpoint_current_first" => return Ok(()));
+        planted!("checkpoint_current_first" => return Ok(()));
         let path = self.dir.join(INCOMPLETE);
         write_file_atomic(self.env.disk(), &path, INCOMPLETE_TEXT).map_err(|error| Error::io("write", &path, error))
     }

@@ -1,9 +1,9 @@
 //! Helpers for linking and copying immutable files.
 
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::lsm::config::knobs;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, OpenMode, SyncKind, hooks};
 use std::io;
 use std::path::Path;
 
@@ -19,8 +19,8 @@ pub(super) enum LinkOutcome {
 ///
 /// # Durability
 /// The contents are durable on return, but the caller must sync the directory.
-pub(super) fn link_or_copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64) -> Result<LinkOutcome> {
-    let linked = match env.buggify("lsm.link_refused") {
+pub(super) fn link_or_copy(env: &Env, from: &Path, to: &Path, bytes: u64) -> Result<LinkOutcome> {
+    let linked = match hooks::buggify("lsm.link_refused") {
         true => Err(io::ErrorKind::CrossesDevices.into()),
         false => env.disk().link(from, to),
     };
@@ -40,7 +40,7 @@ fn is_link_unsupported(error: &io::Error) -> bool {
 }
 
 /// Copies the first `bytes` of `from` to `to`, which must not exist, and syncs them. Passes each chunk to `visit`.
-pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, visit: &mut dyn FnMut(&[u8])) -> Result<()> {
+pub(super) fn copy(env: &Env, from: &Path, to: &Path, bytes: u64, visit: &mut dyn FnMut(&[u8])) -> Result<()> {
     let target = env.disk().open(to, OpenMode::CreateNew).map_err(|error| Error::io("create", to, error))?;
     let mut offset = 0;
     read_chunks(env, from, bytes, &mut |chunk| {
@@ -49,19 +49,19 @@ pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, visit: &
         offset += chunk.len() as u64;
         Ok(())
     })?;
-    planted!(env, "checkpoint_copy_not_synced" => return Ok(()));
+    planted!("checkpoint_copy_not_synced" => return Ok(()));
     target.sync(SyncKind::All).map_err(|error| Error::io("sync", to, error))
 }
 
 /// Reads the first `bytes` of `path` in chunks.
-pub(super) fn read_chunks<E: Env>(
-    env: &E,
+pub(super) fn read_chunks(
+    env: &Env,
     path: &Path,
     bytes: u64,
     visit: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let source = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
-    let mut chunk = vec![0; knobs::COPY_BYTES.cap(env, bytes) as usize];
+    let mut chunk = vec![0; knobs::COPY_BYTES.cap(bytes) as usize];
     let mut offset = 0;
     while offset < bytes {
         let count = (bytes - offset).min(chunk.len() as u64) as usize;

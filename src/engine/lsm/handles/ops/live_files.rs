@@ -13,7 +13,6 @@ use super::dir_builder::TakeFrame;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::log::Lsn;
 use crate::log::tail::LogTail;
 use crate::lsm::core::state::{Core, whole};
@@ -30,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// A point-in-time view of all committed data.
-pub(super) struct LiveFiles<E: Env> {
+pub(super) struct LiveFiles {
     /// The newest commit in the snapshot.
     pub(super) seq: SeqNum,
     /// The next unused file number.
@@ -42,17 +41,17 @@ pub(super) struct LiveFiles<E: Env> {
     clock: (Option<u64>, Option<u64>),
     pub(super) marker: Option<Mark>,
     trees: Vec<TreeEdit>,
-    versions: Vec<Arc<Version<E>>>,
-    tail: LogTail<E>,
+    versions: Vec<Arc<Version>>,
+    tail: LogTail,
     wal_dir: PathBuf,
 }
 
-impl<E: Env> LiveFiles<E> {
+impl LiveFiles {
     /// Takes a snapshot of all committed data.
     ///
     /// # Errors
     /// The engine is closed or poisoned, or the log's buffer could not be written to the operating system.
-    pub(super) fn take(core: &Core<E>) -> Result<LiveFiles<E>> {
+    pub(super) fn take(core: &Core) -> Result<LiveFiles> {
         if !core.options.wal {
             core.flush_and_wait(None)?;
         }
@@ -98,7 +97,7 @@ impl<E: Env> LiveFiles<E> {
     }
 
     /// Like [`take`](Self::take), but flushes first and excludes any commits made after the flush.
-    pub(super) fn take_flushed(core: &Core<E>) -> Result<LiveFiles<E>> {
+    pub(super) fn take_flushed(core: &Core) -> Result<LiveFiles> {
         if core.options.wal {
             core.flush_and_wait(None)?;
         }
@@ -107,12 +106,12 @@ impl<E: Env> LiveFiles<E> {
     }
 
     /// Returns the tables.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table<E>>> {
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.versions.iter().concat_map(|version| version.tables()).map(|(_, table)| table)
     }
 
     /// Returns the blob files that the tables refer to.
-    pub(super) fn values(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
+    pub(super) fn values(&self) -> impl Iterator<Item = &Arc<ValueFile>> {
         self.versions.iter().concat_map(|version| version.values().files())
     }
 

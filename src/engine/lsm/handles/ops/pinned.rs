@@ -6,18 +6,17 @@
 use super::live_files::LiveFiles;
 use crate::base::Result;
 use crate::base::key::SeqNum;
-use crate::env::Env;
 use crate::lsm::data::manifest::format::{encode_current, encode_file};
 use crate::lsm::files::cold::explanation_of;
 use crate::lsm::files::crypt::{FileKey, FileKind};
 use crate::lsm::files::file_names::{COLD, CURRENT, manifest_name};
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use std::path::Path;
 
 /// The live files at one point in time, protected from deletion by compaction.
-pub struct PinnedFiles<'e, E: Env> {
-    engine: &'e Engine<E>,
-    live: LiveFiles<E>,
+pub struct PinnedFiles<'e> {
+    engine: &'e DB,
+    live: LiveFiles,
 }
 
 /// A table or blob file.
@@ -30,10 +29,10 @@ pub struct PinnedFile<'p> {
     pub verify: &'p dyn Fn() -> Result<()>,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Flushes the engine and calls `copy` with its files pinned. The engine must have only one keyspace.
     #[doc(hidden)]
-    pub fn with_pinned_files<R>(&self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R> {
+    pub fn with_pinned_files<R>(&self, copy: impl FnOnce(&PinnedFiles<'_>) -> Result<R>) -> Result<R> {
         let core = self.core();
         let copied = copy(&PinnedFiles { engine: self, live: LiveFiles::take_flushed(core)? });
         // A closed engine no longer owns its directory.
@@ -44,7 +43,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> PinnedFiles<'_, E> {
+impl PinnedFiles<'_> {
     /// Returns the newest commit in the files.
     pub fn seq(&self) -> SeqNum {
         self.live.seq

@@ -23,7 +23,6 @@ use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, Mutex, RwLock, StdEnv, read_file};
 use crate::log::Lsn;
 use crate::log::view::ReadOnlyChain;
 use crate::lsm::config::declarations::Declarations;
@@ -39,7 +38,7 @@ use crate::lsm::data::ttl::{Clock, ReadPoint};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::cold;
 use crate::lsm::files::file_names::{WAL_DIR, manifest_name};
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::metrics::counters::Counters;
 use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::reads::value::Value;
@@ -47,7 +46,8 @@ use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
 use crate::lsm::versions::internal_keyspaces::{CATALOG_KEYSPACE, recorded_version};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, Mutex, RwLock, hooks, read_file};
 use std::io;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
@@ -74,45 +74,46 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(20);
 /// assert_eq!(view.get("key")?.unwrap(), b"new");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct ReadOnly<E: Env = StdEnv> {
-    inner: Arc<Inner<E>>,
+#[derive(Clone)]
+pub struct ReadOnly {
+    inner: Arc<Inner>,
     /// The keyspace that this view reads.
     keyspace: u32,
     /// If set, commits after this sequence number are hidden.
     until: Option<SeqNum>,
     /// The scan that a snapshot reads instead of the latest one.
-    pinned: Option<Arc<ScanState<E>>>,
+    pinned: Option<Arc<ScanState>>,
     guard: Option<Arc<FormatGuard>>,
 }
 
-struct Inner<E: Env> {
-    env: E,
+struct Inner {
+    env: Env,
     dir: PathBuf,
     options: Options,
     declarations: Declarations,
     cache: BlockCache,
     counters: Counters,
-    seen: RwLock<E, Arc<ScanState<E>>>,
+    seen: RwLock<Arc<ScanState>>,
     /// Serializes scans, so that an older result never replaces a newer one. Holds the last scan's resume point, if
     /// any.
-    resume_point: Mutex<E, Option<ResumePoint<E>>>,
+    resume_point: Mutex<Option<ResumePoint>>,
 }
 
 /// The state needed to resume a scan from the end of the WAL.
-struct ResumePoint<E: Env> {
+struct ResumePoint {
     /// The MANIFEST's file number, and the offset where its edits end.
     manifest: (u64, u64),
     replayed: Replayed,
-    chain: ReadOnlyChain<E>,
+    chain: ReadOnlyChain,
     end: Lsn,
 }
 
 /// A scan's result, along with its resume point if it has one.
-type Scan<E> = (ScanState<E>, Option<ResumePoint<E>>);
+type Scan = (ScanState, Option<ResumePoint>);
 
 /// The database state as of one scan.
-struct ScanState<E: Env> {
-    trees: Arc<SortedMap<u32, Arc<Tree<E>>>>,
+struct ScanState {
+    trees: Arc<SortedMap<u32, Arc<Tree>>>,
     /// Keyspace IDs by name, excluding the default keyspace.
     names: Arc<SortedMap<String, u32>>,
     at: ReadPoint,
@@ -121,14 +122,14 @@ struct ScanState<E: Env> {
     log_keys: Vec<u32>,
 }
 
-impl<E: Env> ScanState<E> {
+impl ScanState {
     /// Returns the memtables and tables of every keyspace.
-    fn super_versions(&self) -> impl Iterator<Item = Arc<SuperVersion<E>>> {
+    fn super_versions(&self) -> impl Iterator<Item = Arc<SuperVersion>> {
         self.trees.values().map(|tree| tree.current())
     }
 
     /// Returns the open tables by number.
-    fn tables(&self) -> SortedMap<u64, Arc<Table<E>>> {
+    fn tables(&self) -> SortedMap<u64, Arc<Table>> {
         let mut tables = SortedMap::new();
         for current in self.super_versions() {
             tables.extend(current.version.tables().map(|(_, table)| (table.info().file_no, Arc::clone(table))));
@@ -137,7 +138,7 @@ impl<E: Env> ScanState<E> {
     }
 
     /// Returns the open blob files by number.
-    fn values(&self) -> SortedMap<u64, Arc<ValueFile<E>>> {
+    fn values(&self) -> SortedMap<u64, Arc<ValueFile>> {
         let mut files = SortedMap::new();
         for current in self.super_versions() {
             files.extend(current.version.values().files().map(|file| (file.info().file_no, Arc::clone(file))));
@@ -146,19 +147,13 @@ impl<E: Env> ScanState<E> {
     }
 }
 
-impl<E: Env> Clone for ReadOnly<E> {
-    fn clone(&self) -> ReadOnly<E> {
-        ReadOnly { inner: Arc::clone(&self.inner), pinned: self.pinned.clone(), guard: self.guard.clone(), ..*self }
-    }
-}
-
-impl<E: Env> std::fmt::Debug for ReadOnly<E> {
+impl std::fmt::Debug for ReadOnly {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ReadOnly").field("path", &self.path()).field("keyspace", &self.keyspace).finish_non_exhaustive()
     }
 }
 
-impl Engine<StdEnv> {
+impl DB {
     /// Opens the engine in directory `path` for reading, while another process may write it; see [`ReadOnly`].
     ///
     /// Only read-related options apply: the block cache, the memtable size for WAL replay, the encryption keys and the
@@ -173,26 +168,25 @@ impl Engine<StdEnv> {
     /// key is missing or wrong, [`WouldBlock`](ErrorKind::WouldBlock) if the writer replaced its files faster than they
     /// could be opened, or an I/O error.
     pub fn open_read_only(path: impl AsRef<Path>, options: Options) -> Result<ReadOnly> {
-        Engine::open_read_only_in(StdEnv, path, options)
+        DB::open_read_only_in(Env::current(), path, options)
     }
 }
 
-impl<E: Env> Engine<E> {
-    /// Like [`open_read_only`](Engine::open_read_only), but runs in `env`.
+impl DB {
+    /// Like [`open_read_only`](DB::open_read_only), but runs in `env`.
     ///
     /// # Errors
-    /// Same as [`open_read_only`](Engine::open_read_only).
-    pub fn open_read_only_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly<E>> {
+    /// Same as [`open_read_only`](DB::open_read_only).
+    pub fn open_read_only_in(env: Env, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly> {
         Self::open_dir_read_only(env, path.as_ref(), options, Declarations::default())
     }
 
-    #[inline(never)]
     pub(in crate::lsm) fn open_dir_read_only(
-        env: E,
+        env: Env,
         path: &Path,
         options: Options,
         declarations: Declarations,
-    ) -> Result<ReadOnly<E>> {
+    ) -> Result<ReadOnly> {
         options.validate()?;
         declarations.validate(&options)?;
         let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
@@ -214,25 +208,24 @@ impl<E: Env> Engine<E> {
             declarations,
             cache,
             counters: Counters::default(),
-            seen: RwLock::<E, _>::new(Arc::new(seen)),
-            resume_point: Mutex::<E, _>::new(end),
+            seen: RwLock::new(Arc::new(seen)),
+            resume_point: Mutex::new(end),
             env,
         };
-        inner.env.reached("lsm.read_only");
+        hooks::reached("lsm.read_only");
         Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None, pinned: None, guard: None })
     }
 }
 
-impl<E: Env> ReadOnly<E> {
+impl ReadOnly {
     /// Catches up with the writer and returns the newest visible sequence number.
     ///
     /// Existing iterators and values do not change. After a power loss of the writer's machine the sequence number may
     /// be lower than before, because unsynced commits are lost.
     ///
     /// # Errors
-    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state. A [`snapshot`](Self::snapshot)
+    /// Same as [`DB::open_read_only`]. The view then keeps its previous state. A [`snapshot`](Self::snapshot)
     /// cannot be refreshed.
-    #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
         if self.pinned.is_some() {
             return Err(Error::invalid_argument("a snapshot cannot be refreshed; refresh the view that it came from"));
@@ -254,13 +247,13 @@ impl<E: Env> ReadOnly<E> {
 
     /// Returns a view that keeps showing the current state when this one is [refreshed](Self::refresh). So do the
     /// keyspaces and maps that are opened from it.
-    pub fn snapshot(&self) -> ReadOnly<E> {
+    pub fn snapshot(&self) -> ReadOnly {
         ReadOnly { pinned: Some(self.seen()), ..self.clone() }
     }
 
     /// Returns a view at `seq`, which must belong to a snapshot that was held while these files were written.
     #[doc(hidden)]
-    pub fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
+    pub fn as_of(&self, seq: SeqNum) -> ReadOnly {
         ReadOnly { until: Some(seq), ..self.clone() }
     }
 
@@ -277,7 +270,7 @@ impl<E: Env> ReadOnly<E> {
         current.get(key, view.seq, &self.inner.counters)?.map_or(Ok(None), |found| current.expiry(key, found, &view))
     }
 
-    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+    /// Returns the time from now until the value of `key` expires; see [`DB::ttl`].
     ///
     /// A value that has expired but is still visible here has zero time left.
     ///
@@ -298,30 +291,26 @@ impl<E: Env> ReadOnly<E> {
         recorded_version(&self.seen().names, self.keyspace)
     }
 
-    pub(crate) fn env(&self) -> &E {
-        &self.inner.env
-    }
-
-    pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly<E> {
+    pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly {
         ReadOnly { keyspace, guard: None, ..self.clone() }
     }
 
     /// Makes reads fail whenever the catalog has a record at `key` that is not accepted.
-    pub(crate) fn guarded(self, conditions: Vec<RecordCondition>) -> ReadOnly<E> {
+    pub(crate) fn guarded(self, conditions: Vec<RecordCondition>) -> ReadOnly {
         ReadOnly { guard: Some(Arc::new(FormatGuard::new(conditions))), ..self }
     }
 
-    fn read_catalog(&self, seen: &Arc<ScanState<E>>, key: &[u8]) -> Result<Option<Value>> {
+    fn read_catalog(&self, seen: &Arc<ScanState>, key: &[u8]) -> Result<Option<Value>> {
         let Some(catalog) = seen.names.get(CATALOG_KEYSPACE) else { return Ok(None) };
         ReadOnly { pinned: Some(Arc::clone(seen)), ..self.keyspace_by_id(*catalog) }.get(key)
     }
 
-    fn seen(&self) -> Arc<ScanState<E>> {
+    fn seen(&self) -> Arc<ScanState> {
         self.pinned.clone().unwrap_or_else(|| Arc::clone(&self.inner.seen.read()))
     }
 
     /// Returns the memtables and tables of the keyspace, with the read point.
-    fn current(&self) -> Result<(Arc<SuperVersion<E>>, ReadView)> {
+    fn current(&self) -> Result<(Arc<SuperVersion>, ReadView)> {
         let seen = self.seen();
         let at = ReadPoint { seq: self.until.unwrap_or(seen.at.seq), ..seen.at };
         match seen.trees.get(&self.keyspace) {
@@ -342,7 +331,7 @@ impl<E: Env> ReadOnly<E> {
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
-    pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
+    pub fn keyspace(&self, name: &str) -> Result<ReadOnly> {
         match self.seen().names.get(name) {
             Some(id) => Ok(self.keyspace_by_id(*id)),
             None => {
@@ -373,7 +362,7 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
-    /// Looks up all `keys` at a single point in time; see [`Engine::multi_get`].
+    /// Looks up all `keys` at a single point in time; see [`DB::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Self::get) would fail for any of the keys.
@@ -406,7 +395,6 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
-    #[inline(never)]
     fn iter_within(&self, bounds: Bounds) -> DbIterator {
         match self.current() {
             Ok((current, view)) => DbIterator::new(Box::new(SuperSource(current)), view, bounds),
@@ -453,7 +441,6 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Reads and checks every block of every table in all keyspaces. The log was checked when it was read.
-    #[inline(never)]
     pub fn verify(&self) -> IntegrityReport {
         let mut report = IntegrityReport::default();
         for current in self.seen().super_versions() {
@@ -463,7 +450,6 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Returns sizes for all keyspaces and this view's read counters. The writer's counters are not available.
-    #[inline(never)]
     pub fn statistics(&self) -> Statistics {
         let seen = self.seen();
         let cache = &self.inner.cache;
@@ -499,19 +485,19 @@ impl<E: Env> ReadOnly<E> {
 }
 
 /// The inputs of a scan.
-struct ScanContext<'a, E: Env> {
-    env: &'a E,
+struct ScanContext<'a> {
+    env: &'a Env,
     dir: &'a Path,
     options: &'a Options,
     declarations: &'a Declarations,
     cache: &'a BlockCache,
     /// The previous scan's result, whose open files can be reused.
-    known: Option<&'a ScanState<E>>,
+    known: Option<&'a ScanState>,
 }
 
-impl<E: Env> ScanContext<'_, E> {
+impl ScanContext<'_> {
     /// Resumes the scan that produced `known` if only the WAL has grown. Returns `None` if a full scan is needed.
-    fn resume(&self, known: &ScanState<E>, last: ResumePoint<E>) -> Option<Result<Scan<E>>> {
+    fn resume(&self, known: &ScanState, last: ResumePoint) -> Option<Result<Scan>> {
         let ResumePoint { manifest, mut replayed, chain, end } = last;
         let wal_dir = self.dir.join(WAL_DIR);
         if !is_unchanged(self.env, self.dir, manifest) {
@@ -533,7 +519,7 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Makes the replayed commits durable if there are any after `synced`, and the options ask for it.
-    fn sync(&self, chain: &ReadOnlyChain<E>, replayed: &Replayed, synced: SeqNum) -> Result<()> {
+    fn sync(&self, chain: &ReadOnlyChain, replayed: &Replayed, synced: SeqNum) -> Result<()> {
         if self.options.durability != Durability::Sync || replayed.seen() <= synced {
             return Ok(());
         }
@@ -541,7 +527,7 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Retries until a scan completes without the directory changing.
-    fn scan_until_stable(&self) -> Result<Scan<E>> {
+    fn scan_until_stable(&self) -> Result<Scan> {
         let mut delay = RETRY_DELAY_MIN;
         // The MANIFEST that was current before the scan. Only read after a failure that a concurrent change could
         // explain.
@@ -556,7 +542,7 @@ impl<E: Env> ScanContext<'_, E> {
 
             let after = self.manifest_fingerprint();
             let is_same = before.as_ref() == Some(&after);
-            planted!(self.env, "read_only_looks_once" => let is_same = true);
+            planted!("read_only_looks_once" => let is_same = true);
             has_changed |= before.is_some() && !is_same;
             before = Some(after);
             let error = match scanned {
@@ -570,7 +556,7 @@ impl<E: Env> ScanContext<'_, E> {
                 Err(error) => error,
             };
 
-            self.env.reached("lsm.read_only_retry");
+            hooks::reached("lsm.read_only_retry");
             last = Some(error);
             self.env.sleep(delay);
             delay = (2 * delay).min(RETRY_DELAY_MAX);
@@ -594,7 +580,7 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Scans once. Also returns whether the log contains an ingest.
-    fn scan_once(&self) -> Result<(Scan<E>, bool)> {
+    fn scan_once(&self) -> Result<(Scan, bool)> {
         let mut found = Found::list(self.env, self.dir)?;
         let mut durable = found.read_manifest(self.env, self.options)?;
         if let Some(cold) = cold::find(self.env, self.dir, self.options.cold.as_ref(), durable.cold_tables())? {
@@ -611,17 +597,17 @@ impl<E: Env> ScanContext<'_, E> {
             versions.insert(*keyspace, version);
         }
 
-        planted!(self.env, "read_only_removes_orphans" => {
+        planted!("read_only_removes_orphans" => {
             let live = durable.trees.values().concat_map(ReplayedTree::files).collect();
             found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
         });
-        let mut replayed = Replayed::new(self.env, &durable);
+        let mut replayed = Replayed::new(&durable);
         let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         if let Some((chain, _)) = &log {
             chain.check_tail()?;
             self.sync(chain, &replayed, durable.position.seq)?;
         }
-        let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
+        let trees = replayed.join(std::mem::take(&mut durable.trees), versions, self.options);
         let trees: SortedMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
         for tree in trees.values() {
             if let Some(declared) = self.declarations.options(&tree.name) {
@@ -648,14 +634,14 @@ impl<E: Env> ScanContext<'_, E> {
 }
 
 /// Replays the WAL in `dir` without modifying it. Returns the WAL and its end position, or `None` if there is no WAL.
-pub(super) fn replay<E: Env>(
-    env: &E,
+pub(super) fn replay(
+    env: &Env,
     dir: &Path,
     options: &Options,
     durable: &ManifestContents,
     replayed: &mut Replayed,
-) -> Result<Option<(ReadOnlyChain<E>, Lsn)>> {
-    planted!(env, "read_only_without_log" => return Ok(None));
+) -> Result<Option<(ReadOnlyChain, Lsn)>> {
+    planted!("read_only_without_log" => return Ok(None));
     let wal_dir = dir.join(WAL_DIR);
     let required_end = durable.required_wal_end();
     let missing = || Error::corruption(&wal_dir, 0, "the log is missing");

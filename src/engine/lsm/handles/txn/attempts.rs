@@ -7,13 +7,13 @@
 use super::{SyncCommit, Transaction};
 use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
-use crate::env::{Env, Mono};
 use crate::lsm::config::knobs;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::isolation::held_locks::HeldLocks;
 use crate::lsm::core::isolation::read_set::ReadSet;
 use crate::lsm::core::isolation::reservations::{Committer, ReservationGuard, ReservedKeys};
 use crate::lsm::core::state::Core;
+use aidb_env::Mono;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,29 +27,29 @@ const RESERVATION_FACTOR: u32 = 4;
 const RESERVATION_MARGIN: Duration = Duration::from_millis(20);
 
 /// The attempts of one call.
-pub(super) struct Attempts<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct Attempts<'a> {
+    core: &'a Core,
     /// The number of the current attempt, starting at 1.
     current: u32,
     /// How many retries skip the backoff.
     immediate_retries: u32,
-    starving: Option<Box<Starving<'a, E>>>,
+    starving: Option<Box<Starving<'a>>>,
 }
 
 /// The state of a call from its last attempt before the first reservation.
-struct Starving<'a, E: Env> {
+struct Starving<'a> {
     /// Kept across attempts, so that the transaction eventually becomes the oldest.
     number: u64,
-    reads: ReadSet<E>,
+    reads: ReadSet,
     /// When the last attempt without a reservation began, and how long it took.
     started: Mono,
     duration: Duration,
-    reserved: Option<Arc<ReservedKeys<E>>>,
-    guard: Option<ReservationGuard<'a, E>>,
+    reserved: Option<Arc<ReservedKeys>>,
+    guard: Option<ReservationGuard<'a>>,
 }
 
-impl<'a, E: Env> Attempts<'a, E> {
-    pub(super) fn new(core: &'a Core<E>) -> Self {
+impl<'a> Attempts<'a> {
+    pub(super) fn new(core: &'a Core) -> Self {
         Attempts { core, current: 1, immediate_retries: 0, starving: None }
     }
 
@@ -63,7 +63,7 @@ impl<'a, E: Env> Attempts<'a, E> {
 
     /// Commits the current attempt. Its reservation ends before `sync` is called.
     #[inline(never)]
-    pub(super) fn commit(&mut self, transaction: Transaction<E>, sync: SyncCommit<E>) -> Result<CommitInfo> {
+    pub(super) fn commit(&mut self, transaction: Transaction, sync: SyncCommit) -> Result<CommitInfo> {
         let mut committer = Committer { locks: None, reservation: None, is_retried: self.has_more() };
         if let Some(starving) = &mut self.starving {
             starving.reads.extend(&transaction.reads.lock());
@@ -91,7 +91,7 @@ impl<'a, E: Env> Attempts<'a, E> {
         }
         if let Some(starving) = &mut self.starving {
             starving.started = core.env.now();
-        } else if knobs::UNRESERVED_ATTEMPTS.is_reached(&core.env, self.current) {
+        } else if knobs::UNRESERVED_ATTEMPTS.is_reached(self.current) {
             self.starving = Some(Box::new(Starving {
                 number: core.locks.number(),
                 reads: ReadSet::new(usize::MAX),
@@ -104,9 +104,9 @@ impl<'a, E: Env> Attempts<'a, E> {
     }
 }
 
-impl<'a, E: Env> Starving<'a, E> {
+impl<'a> Starving<'a> {
     /// Reserves keys for the next attempt. Returns false if it has to run without them.
-    fn reserve(&mut self, core: &'a Core<E>) -> bool {
+    fn reserve(&mut self, core: &'a Core) -> bool {
         // The guard is still here if the attempt ended in a deadlock, for which backoff is the remedy.
         let has_deadlocked = self.guard.take().is_some();
         match self.reserved.take() {

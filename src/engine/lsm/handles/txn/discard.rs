@@ -1,9 +1,8 @@
-//! The steps of a [discard](crate::Engine::discard_corrupt_values) that have to be atomic.
+//! The steps of a [discard](crate::DB::discard_corrupt_values) that have to be atomic.
 
 use super::Transaction;
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ranges::{Edge, successor};
 use crate::lsm::data::ttl;
@@ -22,9 +21,9 @@ pub(in crate::lsm::handles) struct Cleared {
     pub(in crate::lsm::handles) lost: Vec<(Vec<u8>, Error)>,
 }
 
-impl<E: Env> Transaction<E> {
+impl Transaction {
     /// Deletes `key` if its value is corrupt, and returns whether it did. The commit conflicts if the key is rewritten.
-    pub(in crate::lsm::handles) fn delete_if_corrupt(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<bool> {
+    pub(in crate::lsm::handles) fn delete_if_corrupt(&mut self, tree: &Arc<Tree>, key: &[u8]) -> Result<bool> {
         match self.get_at(tree, key) {
             Err(error) if is_corrupt_blob(&error) => {}
             read => return read.map(|_| false),
@@ -40,7 +39,7 @@ impl<E: Env> Transaction<E> {
     /// the range that has an entry, in order. The commit conflicts with any write to the range.
     pub(in crate::lsm::handles) fn keep_readable(
         &mut self,
-        tree: &Arc<Tree<E>>,
+        tree: &Arc<Tree>,
         (begin, end): (&[u8], &[u8]),
         keys: &[Vec<u8>],
     ) -> Result<Cleared> {

@@ -39,14 +39,13 @@ mod write_view;
 
 pub(crate) use try_transact::TxnAttempt;
 
-use super::db::Engine;
+use super::db::DB;
 use super::keyspace::Keyspace;
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, Mutex, StdEnv};
 use crate::lsm::config::options::Durability;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::commit::{Batch, PendingCommit};
@@ -67,7 +66,8 @@ use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadObserver, ReadView, 
 use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::SuperVersion;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Mutex, hooks};
 use own_hints::TxnSkipHints;
 use std::fmt;
 use std::ops::RangeBounds;
@@ -111,9 +111,9 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// The step that follows a visible commit.
-type SyncCommit<E> = fn(&Core<E>, CommitInfo, Durability) -> Result<()>;
+type SyncCommit = fn(&Core, CommitInfo, Durability) -> Result<()>;
 
-/// Options for [`Engine::transaction`].
+/// Options for [`DB::transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionOptions {
     /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing.
@@ -121,7 +121,7 @@ pub struct TransactionOptions {
     pub pessimistic: bool,
     /// Timeout for acquiring one lock. Default 1 s. With zero, a contended lock fails immediately.
     ///
-    /// A manual pessimistic commit waits at most half as long for keys that a [retried closure](Engine::try_transact)
+    /// A manual pessimistic commit waits at most half as long for keys that a [retried closure](DB::try_transact)
     /// has reserved.
     pub lock_timeout: Duration,
     /// Approximate memory limit for the write set, read set and locks. Default 256 MiB. Regardless of this limit, a
@@ -172,24 +172,24 @@ pub struct Savepoint {
 /// assert_eq!(db.get("stock")?.unwrap(), b"2");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Transaction<E: Env = StdEnv> {
-    engine: Engine<E>,
-    snapshot: Snapshot<E>,
+pub struct Transaction {
+    engine: DB,
+    snapshot: Snapshot,
     writes: WriteSet,
     /// Private skip ranges for each keyspace that the transaction has written to.
-    private_skips: SortedMap<u32, Arc<SkipRanges<E>>>,
+    private_skips: SortedMap<u32, Arc<SkipRanges>>,
     /// Number of writes so far, which acts as the sequence number for those ranges.
     changes: SeqNum,
-    reads: Arc<Mutex<E, ReadSet<E>>>,
+    reads: Arc<Mutex<ReadSet>>,
     /// The IDs of the savepoints that are still valid, oldest first.
     savepoints: Vec<u64>,
     /// The transaction's locks, or `None` if it is optimistic.
-    held_locks: Option<HeldLocks<E>>,
+    held_locks: Option<HeldLocks>,
     /// The last deadlock error, kept so that the transaction is retried even if its closure swallows the error.
     deadlock: Option<Error>,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Begins a transaction that reads from a snapshot taken now.
     ///
     /// ```
@@ -207,11 +207,11 @@ impl<E: Env> Engine<E> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[inline(never)]
-    pub fn transaction(&self, options: TransactionOptions) -> Transaction<E> {
+    pub fn transaction(&self, options: TransactionOptions) -> Transaction {
         let TransactionOptions { pessimistic, lock_timeout, bytes_max } = options;
         let engine = self.here().clone();
         let snapshot = Snapshot::new(engine.clone(), Core::visible);
-        let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
+        let reads = Arc::new(Mutex::new(ReadSet::new(bytes_max)));
         let held_locks = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
         let writes = WriteSet::default();
         let private_skips = SortedMap::new();
@@ -230,7 +230,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Transaction<E> {
+impl Transaction {
     /// Returns the sequence number of the newest visible commit.
     pub fn seq(&self) -> SeqNum {
         self.snapshot.seq()
@@ -240,7 +240,7 @@ impl<E: Env> Transaction<E> {
     /// that was read under a lock, returns the latest committed value instead of the snapshot's.
     ///
     /// # Errors
-    /// Same as [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take
+    /// Same as [`DB::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take
     /// more memory than [`TransactionOptions::bytes_max`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_at(self.default_tree(), key.as_ref())
@@ -250,11 +250,11 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`get`](Transaction::get), and if the keyspace was dropped or belongs to another engine.
-    pub fn get_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+    pub fn get_in(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_at(self.tree_of(keyspace)?, key.as_ref())
     }
 
-    /// Like calling [`get`](Transaction::get) for each key in order, but faster; see [`Engine::multi_get`].
+    /// Like calling [`get`](Transaction::get) for each key in order, but faster; see [`DB::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Transaction::get) would fail for any of the keys.
@@ -268,7 +268,7 @@ impl<E: Env> Transaction<E> {
     /// Fails if [`get_in`](Transaction::get_in) would fail for any of the keys.
     pub fn multi_get_in<K: AsRef<[u8]>>(
         &self,
-        keyspace: &Keyspace<E>,
+        keyspace: &Keyspace,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Value>>> {
         self.get_many(self.tree_of(keyspace)?, &Vec::from_iter(keys))
@@ -304,7 +304,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`get_for_update`](Transaction::get_for_update) and [`get_in`](Transaction::get_in).
-    pub fn get_for_update_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+    pub fn get_for_update_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Exclusive)
     }
 
@@ -324,7 +324,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`get_for_update_in`](Transaction::get_for_update_in).
-    pub fn get_for_share_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+    pub fn get_for_share_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Shared)
     }
 
@@ -340,11 +340,11 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`get_in`](Transaction::get_in).
-    pub fn contains_key_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<bool> {
+    pub fn contains_key_in(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.get_in(keyspace, key)?.is_some())
     }
 
-    /// Iterates over all keys in order, from either end; see [`Engine::iter`]. Only the keys and gaps that the iterator
+    /// Iterates over all keys in order, from either end; see [`DB::iter`]. Only the keys and gaps that the iterator
     /// passes count as read.
     pub fn iter(&self) -> DbIterator {
         self.range::<[u8; 0]>(..)
@@ -366,17 +366,17 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Iterates over all keys of `keyspace` in order; see [`iter`](Transaction::iter).
-    pub fn iter_in(&self, keyspace: &Keyspace<E>) -> DbIterator {
+    pub fn iter_in(&self, keyspace: &Keyspace) -> DbIterator {
         self.range_in::<[u8; 0]>(keyspace, ..)
     }
 
     /// Iterates over the keys of `keyspace` in `range`.
-    pub fn range_in<K: AsRef<[u8]>>(&self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) -> DbIterator {
+    pub fn range_in<K: AsRef<[u8]>>(&self, keyspace: &Keyspace, range: impl RangeBounds<K>) -> DbIterator {
         self.iter_at(self.tree_of(keyspace), Bounds::from_range(&range))
     }
 
     /// Iterates over the keys of `keyspace` that begin with `prefix`.
-    pub fn prefix_in(&self, keyspace: &Keyspace<E>, prefix: impl AsRef<[u8]>) -> DbIterator {
+    pub fn prefix_in(&self, keyspace: &Keyspace, prefix: impl AsRef<[u8]>) -> DbIterator {
         self.iter_at(self.tree_of(keyspace), Bounds::from_prefix(prefix.as_ref()))
     }
 
@@ -398,7 +398,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`put`](Transaction::put), and if the keyspace was dropped or belongs to another engine.
-    pub fn put_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+    pub fn put_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value };
@@ -420,14 +420,14 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`put_in`](Transaction::put_in).
-    pub fn delete_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<()> {
+    pub fn delete_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = &[][..];
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value };
         self.write(self.unindexed_tree(keyspace)?, operation)
     }
 
-    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`]. Before the commit it
+    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`DB::put_with_ttl`]. Before the commit it
     /// does not expire.
     ///
     /// # Errors
@@ -446,7 +446,7 @@ impl<E: Env> Transaction<E> {
     /// Same as [`put_in`](Transaction::put_in).
     pub fn put_with_ttl_in(
         &mut self,
-        keyspace: &Keyspace<E>,
+        keyspace: &Keyspace,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         ttl: Duration,
@@ -457,13 +457,13 @@ impl<E: Env> Transaction<E> {
         self.write(self.unindexed_tree(keyspace)?, operation)
     }
 
-    /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
+    /// Merges `operand` onto the value of `key`; see [`DB::merge`].
     ///
     /// A merge reads nothing, and so never conflicts. The exception is a second merge onto a key whose two operands the
     /// operator does not combine. Reading the key afterwards counts as a read of the committed value.
     ///
     /// # Errors
-    /// Same as [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the
+    /// Same as [`put`](Transaction::put) and [`DB::merge`]. If the transaction has written the key before, the
     /// operator runs at once, and the merge fails if the operator does.
     pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         self.merge_at(&self.default_tree().clone(), key.as_ref(), operand.as_ref())
@@ -473,7 +473,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`merge`](Transaction::merge) and [`put_in`](Transaction::put_in).
-    pub fn merge_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+    pub fn merge_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         self.merge_at(self.unindexed_tree(keyspace)?, key.as_ref(), operand.as_ref())
     }
 
@@ -495,11 +495,7 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// Same as [`delete_range`](Transaction::delete_range), and if the keyspace was dropped or belongs to another
     /// engine.
-    pub fn delete_range_in<K: AsRef<[u8]>>(
-        &mut self,
-        keyspace: &Keyspace<E>,
-        range: impl RangeBounds<K>,
-    ) -> Result<()> {
+    pub fn delete_range_in<K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace, range: impl RangeBounds<K>) -> Result<()> {
         self.write_range(self.unindexed_tree(keyspace)?, &range)
     }
 
@@ -566,10 +562,10 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// [`Conflict`](crate::ErrorKind::Conflict) names a key that the transaction has read, found or not, and that
     /// another writer has changed since. Nothing was written, and running the transaction again may succeed. Otherwise
-    /// as [`Engine::write_opt`], or an I/O error of a table that the check reads.
+    /// as [`DB::write_opt`], or an I/O error of a table that the check reads.
     ///
     /// # Durability
-    /// Same as [`Engine::write_opt`].
+    /// Same as [`DB::write_opt`].
     #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
         self.commit_then(
@@ -581,18 +577,13 @@ impl<E: Env> Transaction<E> {
 
     /// Makes the writes visible, if there are any, and then calls `sync` without holding a lock.
     #[inline(never)]
-    fn commit_then(
-        self,
-        durability: Durability,
-        mut committer: Committer<'_, E>,
-        sync: SyncCommit<E>,
-    ) -> Result<CommitInfo> {
+    fn commit_then(self, durability: Durability, mut committer: Committer<'_>, sync: SyncCommit) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, held_locks, .. } = self;
         let core = engine.own();
         let has_locked = held_locks.as_ref().is_some_and(|held_locks| held_locks.reads().next().is_some());
         if writes.len() == 0 && !has_locked {
             core.check_open()?;
-            core.env.reached("txn.read_only");
+            hooks::reached("txn.read_only");
             let info = CommitInfo { seq: snapshot.seq(), lsn: core.log.end() };
             return sync(core, info, Durability::Buffered).map(|()| info);
         }
@@ -616,16 +607,16 @@ impl<E: Env> Transaction<E> {
         batch.set_transaction(snapshot.seq());
         let commit = PendingCommit { batch: Batch::Small(batch), durability, check };
         committer.locks = held_locks;
-        planted!(core.env, "txn_lock_released_early" => committer.locks = None);
+        planted!("txn_lock_released_early" => committer.locks = None);
 
         let info = core.make_visible(commit, Some(&mut committer), None)?;
         drop((checking, committer, snapshot));
         sync(core, info, durability)?;
-        core.env.reached("txn.commit");
+        hooks::reached("txn.commit");
         Ok(info)
     }
 
-    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+    /// Returns the time from now until the value of `key` expires; see [`DB::ttl`].
     ///
     /// A value that has expired but is still visible here has zero time left.
     ///
@@ -639,11 +630,11 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// Same as [`get_in`](Self::get_in).
-    pub fn ttl_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+    pub fn ttl_in(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.ttl_at(self.tree_of(keyspace)?, key.as_ref())
     }
 
-    fn ttl_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Duration>> {
+    fn ttl_at(&self, tree: &Arc<Tree>, key: &[u8]) -> Result<Option<Duration>> {
         tree.check_not_dropped()?;
         let expiry = match self.writes.get(tree.id, key) {
             Some(own) if own.kind == ValueKind::PutTtl => ttl::format::decode(own.value).map(|(expiry, _)| expiry),
@@ -654,11 +645,11 @@ impl<E: Env> Transaction<E> {
         Ok(expiry.map(|expiry| ttl::format::time_left(expiry, self.engine.clock())))
     }
 
-    fn default_tree(&self) -> &Arc<Tree<E>> {
+    fn default_tree(&self) -> &Arc<Tree> {
         &self.engine.own().tree
     }
 
-    fn tree_of<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
+    fn tree_of<'a>(&self, keyspace: &'a Keyspace) -> Result<&'a Arc<Tree>> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
             return Err(Error::invalid_argument("the keyspace and the transaction belong to different engines"));
         }
@@ -670,7 +661,7 @@ impl<E: Env> Transaction<E> {
     /// needed.
     fn get_with_writes(
         &self,
-        tree: &Arc<Tree<E>>,
+        tree: &Arc<Tree>,
         key: &[u8],
         read_committed: impl FnOnce() -> Result<Option<Value>>,
     ) -> Result<Option<Value>> {
@@ -690,7 +681,7 @@ impl<E: Env> Transaction<E> {
     }
 
     #[inline(never)]
-    fn merge_at(&mut self, tree: &Arc<Tree<E>>, key: &[u8], operand: &[u8]) -> Result<()> {
+    fn merge_at(&mut self, tree: &Arc<Tree>, key: &[u8], operand: &[u8]) -> Result<()> {
         self.lock(tree, key, Mode::Exclusive)?;
         tree.check_merges()?;
         let merger = tree.given_merger();
@@ -730,13 +721,13 @@ impl<E: Env> Transaction<E> {
     }
 
     #[inline(never)]
-    fn get_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
+    fn get_at(&self, tree: &Arc<Tree>, key: &[u8]) -> Result<Option<Value>> {
         tree.check_not_dropped()?;
         self.get_with_writes(tree, key, || self.get_committed(tree, key))
     }
 
     /// Returns the committed value of `key`, and its expiry time if it has one.
-    fn get_expiring(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<(Option<Value>, Option<u64>)> {
+    fn get_expiring(&self, tree: &Arc<Tree>, key: &[u8]) -> Result<(Option<Value>, Option<u64>)> {
         let is_current = self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key));
         let held = (!is_current).then_some(&self.snapshot);
         // Read the expiry time first, so that a value that expires between the two reads is treated as absent.
@@ -746,18 +737,18 @@ impl<E: Env> Transaction<E> {
         Ok((value, expiry))
     }
 
-    fn get_committed(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
+    fn get_committed(&self, tree: &Arc<Tree>, key: &[u8]) -> Result<Option<Value>> {
         let core = self.engine.own();
         if self.held_locks.as_ref().is_some_and(|held_locks| held_locks.has_read(tree.id, key)) {
             return TreeReader::new(core, tree, None).with_unsynced().get(key);
         }
         let value = TreeReader::new(core, tree, Some(&self.snapshot)).get(key)?;
-        planted!(core.env, "txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
+        planted!("txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
         self.reads.lock().cover(tree, key, Edge::Through(key))?;
         Ok(value)
     }
 
-    fn get_many<K: AsRef<[u8]>>(&self, tree: &Arc<Tree<E>>, keys: &[K]) -> Result<Vec<Option<Value>>> {
+    fn get_many<K: AsRef<[u8]>>(&self, tree: &Arc<Tree>, keys: &[K]) -> Result<Vec<Option<Value>>> {
         tree.check_not_dropped()?;
         let core = self.engine.own();
         // Look up keys together if the transaction has neither written them nor read them under a lock.
@@ -782,7 +773,7 @@ impl<E: Env> Transaction<E> {
     }
 
     #[inline(never)]
-    fn get_locked(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<Option<Value>> {
+    fn get_locked(&mut self, tree: &Arc<Tree>, key: &[u8], mode: Mode) -> Result<Option<Value>> {
         if self.held_locks.is_none() {
             return self.get_at(tree, key);
         }
@@ -803,7 +794,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Locks `key`, if this is a pessimistic transaction.
-    fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
+    fn lock(&mut self, tree: &Arc<Tree>, key: &[u8], mode: Mode) -> Result<()> {
         tree.check_not_dropped()?;
         if self.held_locks.is_none() {
             return Ok(());
@@ -821,7 +812,7 @@ impl<E: Env> Transaction<E> {
     }
 
     #[inline(never)]
-    fn iter_at(&self, tree: Result<&Arc<Tree<E>>>, bounds: Bounds) -> DbIterator {
+    fn iter_at(&self, tree: Result<&Arc<Tree>>, bounds: Bounds) -> DbIterator {
         let core = self.engine.own();
         let checked = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_not_dropped()).map(|()| tree));
         let tree = match checked {
@@ -830,7 +821,7 @@ impl<E: Env> Transaction<E> {
         };
         let recorder: Arc<dyn ReadObserver> =
             Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree) });
-        planted!(core.env, "txn_range_end_unrecorded" => let recorder = read_set::without_ends(recorder));
+        planted!("txn_range_end_unrecorded" => let recorder = read_set::without_ends(recorder));
         let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
         let at = self.snapshot.at();
         let writes = self.writes.view(tree.id);
@@ -858,14 +849,14 @@ impl<E: Env> Transaction<E> {
         DbIterator::new(Box::new(source), view, bounds)
     }
 
-    fn write_range<K: AsRef<[u8]>>(&mut self, tree: &Arc<Tree<E>>, range: &impl RangeBounds<K>) -> Result<()> {
+    fn write_range<K: AsRef<[u8]>>(&mut self, tree: &Arc<Tree>, range: &impl RangeBounds<K>) -> Result<()> {
         tree.check_not_dropped()?;
         let Some((key, value)) = span_of(range) else { return Ok(()) };
         self.add(Operation { keyspace: tree.id, kind: ValueKind::RangeDelete, key: &key, value: &value })
     }
 
     #[inline(never)]
-    fn write(&mut self, tree: &Arc<Tree<E>>, operation: Operation<'_>) -> Result<()> {
+    fn write(&mut self, tree: &Arc<Tree>, operation: Operation<'_>) -> Result<()> {
         self.lock(tree, operation.key, Mode::Exclusive)?;
         self.add(operation)
     }
@@ -895,7 +886,7 @@ impl<E: Env> Transaction<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Transaction<E> {
+impl fmt::Debug for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = self.writes.len();
         f.debug_struct("Transaction").field("seq", &self.seq()).field("operations", &operations).finish_non_exhaustive()
@@ -903,14 +894,14 @@ impl<E: Env> fmt::Debug for Transaction<E> {
 }
 
 /// The source for a transaction's iterators, which layers its buffered writes over the memtables and tables.
-struct MergedSource<E: Env> {
-    current: Arc<SuperVersion<E>>,
+struct MergedSource {
+    current: Arc<SuperVersion>,
     writes: WriteView,
     /// The transaction's range deletes.
     tombstones: Option<Arc<RangeTombstones>>,
 }
 
-impl<E: Env> Source for MergedSource<E> {
+impl Source for MergedSource {
     fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator> {
         let own = WriteViewCursor::new(self.writes.clone());
         let mut first: Vec<CoverSource> = vec![(Box::new(own), Vec::new(), None)];

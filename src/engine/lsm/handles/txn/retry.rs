@@ -1,17 +1,16 @@
-//! Automatic retry on conflict, for closures ([`Engine::transact`]) and atomic single-key updates.
+//! Automatic retry on conflict, for closures ([`DB::transact`]) and atomic single-key updates.
 //!
 //! Runs on the caller's thread. [`Attempts`] decides what happens between two attempts.
 
 use super::attempts::Attempts;
 use super::{Transaction, TransactionOptions};
 use crate::base::{ErrorKind, Result};
-use crate::env::Env;
 use crate::lsm::core::state::Core;
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::reads::value::Value;
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20
     /// times in total.
     ///
@@ -46,7 +45,7 @@ impl<E: Env> Engine<E> {
     pub fn transact<T>(
         &self,
         options: TransactionOptions,
-        mut body: impl FnMut(&mut Transaction<E>) -> Result<T>,
+        mut body: impl FnMut(&mut Transaction) -> Result<T>,
     ) -> Result<T> {
         let mut attempts = Attempts::new(self.core());
         loop {
@@ -95,7 +94,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    /// Same as [`DB::get`] and [`DB::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability).
@@ -125,7 +124,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    /// Same as [`DB::get`] and [`DB::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written.
@@ -139,7 +138,7 @@ impl<E: Env> Engine<E> {
     /// Every conflict means that another write of the key succeeded, so there is always progress.
     fn replace<V: AsRef<[u8]>>(
         &self,
-        keyspace: Option<&Keyspace<E>>,
+        keyspace: Option<&Keyspace>,
         key: &[u8],
         mut decide: impl FnMut(Option<&[u8]>) -> Option<Option<V>>,
     ) -> Result<(Option<Value>, bool)> {
@@ -171,12 +170,12 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env> Keyspace<E> {
+impl Keyspace {
     /// Replaces the value of `key` with the result of `update` and returns the previous value; see
-    /// [`Engine::fetch_update`].
+    /// [`DB::fetch_update`].
     ///
     /// # Errors
-    /// Same as [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`DB::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
     ///
     /// # Durability
     /// Same as [`Keyspace::put`].
@@ -190,14 +189,14 @@ impl<E: Env> Keyspace<E> {
         replaced.map(|(previous, _)| previous)
     }
 
-    /// Sets `key` to `new` if its value is `expected`, and returns true if it was; see [`Engine::compare_and_set`].
+    /// Sets `key` to `new` if its value is `expected`, and returns true if it was; see [`DB::compare_and_set`].
     ///
     /// # Errors
-    /// Same as [`Engine::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was
+    /// Same as [`DB::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was
     /// dropped.
     ///
     /// # Durability
-    /// Same as [`Engine::compare_and_set`].
+    /// Same as [`DB::compare_and_set`].
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.core().check_process()?;
         let decide = |value: Option<&[u8]>| (value == expected).then_some(new);

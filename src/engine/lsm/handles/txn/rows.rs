@@ -3,7 +3,6 @@
 use super::Transaction;
 use crate::base::Result;
 use crate::base::key::ValueKind;
-use crate::env::Env;
 use crate::lsm::core::isolation::locks::Mode;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
@@ -14,13 +13,9 @@ use crate::lsm::versions::tree::Tree;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-impl<E: Env> Transaction<E> {
+impl Transaction {
     /// Like [`get_for_update_in`](Self::get_for_update_in), with the lifetime that keeps the value's expiry.
-    pub(crate) fn get_with_lifetime(
-        &mut self,
-        keyspace: &Keyspace<E>,
-        key: &[u8],
-    ) -> Result<Option<(Value, Lifetime)>> {
+    pub(crate) fn get_with_lifetime(&mut self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<(Value, Lifetime)>> {
         let Some(value) = self.get_for_update_in(keyspace, key)? else { return Ok(None) };
         let lifetime = match self.writes.get(keyspace.id(), key) {
             Some(own) if own.kind == ValueKind::PutTtl => format::decode(own.value).map(|(time, _)| {
@@ -41,7 +36,7 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Returns the committed value of `key` if it has expired, but is still stored. Call this after a read for update.
-    pub(crate) fn get_expired(&self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<Option<Value>> {
+    pub(crate) fn get_expired(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Value>> {
         if !self.engine.own().clock.is_used() || self.writes.get(keyspace.id(), key).is_some() {
             return Ok(None);
         }
@@ -49,13 +44,13 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Returns the tree for a write that does not maintain indexes.
-    pub(super) fn unindexed_tree<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
+    pub(super) fn unindexed_tree<'a>(&self, keyspace: &'a Keyspace) -> Result<&'a Arc<Tree>> {
         keyspace.tree().check_unindexed()?;
         self.tree_of(keyspace)
     }
 
     /// Deletes a row even if it is indexed.
-    pub(crate) fn delete_row(&mut self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<()> {
+    pub(crate) fn delete_row(&mut self, keyspace: &Keyspace, key: &[u8]) -> Result<()> {
         self.write(
             self.tree_of(keyspace)?,
             Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] },
@@ -63,23 +58,17 @@ impl<E: Env> Transaction<E> {
     }
 
     /// Deletes a range of rows even if they are indexed.
-    pub(crate) fn delete_rows(&mut self, keyspace: &Keyspace<E>, range: &impl RangeBounds<Vec<u8>>) -> Result<()> {
+    pub(crate) fn delete_rows(&mut self, keyspace: &Keyspace, range: &impl RangeBounds<Vec<u8>>) -> Result<()> {
         self.write_range(self.tree_of(keyspace)?, range)
     }
 
     /// Locks a row without reading it, if the transaction is pessimistic.
-    pub(crate) fn lock_row(&mut self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<()> {
+    pub(crate) fn lock_row(&mut self, keyspace: &Keyspace, key: &[u8]) -> Result<()> {
         self.lock(self.tree_of(keyspace)?, key, Mode::Exclusive)
     }
 
     /// Writes a row even if it is indexed. The caller maintains the indexes.
-    pub(crate) fn put_for(
-        &mut self,
-        keyspace: &Keyspace<E>,
-        key: &[u8],
-        value: &[u8],
-        lifetime: Lifetime,
-    ) -> Result<()> {
+    pub(crate) fn put_for(&mut self, keyspace: &Keyspace, key: &[u8], value: &[u8], lifetime: Lifetime) -> Result<()> {
         let (kind, value) = lifetime.encode(value);
         self.write(self.tree_of(keyspace)?, Operation { keyspace: keyspace.id(), kind, key, value: &value })
     }

@@ -1,4 +1,4 @@
-//! [`Engine::try_transact`]: a transaction closure that can roll back with the application's own error.
+//! [`DB::try_transact`]: a transaction closure that can roll back with the application's own error.
 //!
 //! It has three steps, which the async API runs on different threads: run the closure, commit (running the closure
 //! again after a conflict), and wait for the sync.
@@ -10,14 +10,14 @@ use super::attempts::Attempts;
 use super::{Transaction, TransactionOptions};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, ThreadMark};
 use crate::lsm::core::commit::CommitInfo;
-use crate::lsm::handles::db::Engine;
-use crate::planted;
+use crate::lsm::handles::db::DB;
+use aidb_env::ThreadMark;
+use aidb_env::planted;
 
 /// A transaction whose closure has returned.
-pub(crate) struct TxnAttempt<E: Env, T, X> {
-    transaction: Transaction<E>,
+pub(crate) struct TxnAttempt<T, X> {
+    transaction: Transaction,
     outcome: Result<T, X>,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct TxnOutcome<T, X> {
     outcome: Result<T, X>,
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Runs `body` in a serializable transaction, which commits if `body` returns `Ok` and rolls back otherwise.
     ///
     /// After a conflict `body` runs again, up to 20 times in all, so it should have no side effects outside the
@@ -70,10 +70,7 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// With [`Durability::Sync`](crate::Durability::Sync), the default, everything that the transaction wrote or read
     /// is on disk when the call returns. That includes a rollback, so a power loss cannot make "already exists" untrue.
-    pub fn try_transact<T, X: From<Error>>(
-        &self,
-        body: impl FnMut(&mut Transaction<E>) -> Result<T, X>,
-    ) -> Result<T, X> {
+    pub fn try_transact<T, X: From<Error>>(&self, body: impl FnMut(&mut Transaction) -> Result<T, X>) -> Result<T, X> {
         self.try_transact_with(TransactionOptions::default(), body)
     }
 
@@ -84,19 +81,19 @@ impl<E: Env> Engine<E> {
     pub fn try_transact_with<T, X: From<Error>>(
         &self,
         options: TransactionOptions,
-        mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+        mut body: impl FnMut(&mut Transaction) -> Result<T, X>,
     ) -> Result<T, X> {
         TxnAttempt::run(self, options, &mut body)?.commit(self, options, &mut body)?.make_durable(self)?
     }
 
     /// Rejects this thread's writes to the database until the result is dropped.
-    pub(crate) fn enter_closure(&self) -> ThreadMark<'_, E> {
-        ThreadMark::set(self.env(), self.closure_mark())
+    pub(crate) fn enter_closure(&self) -> ThreadMark {
+        ThreadMark::set(self.closure_mark())
     }
 
     /// Allows them again, for bookkeeping that may safely outlast a rollback or be repeated.
-    pub(crate) fn leave_closure(&self) -> ThreadMark<'_, E> {
-        ThreadMark::clear(self.env(), self.closure_mark())
+    pub(crate) fn leave_closure(&self) -> ThreadMark {
+        ThreadMark::clear(self.closure_mark())
     }
 
     pub(crate) fn closure_mark(&self) -> usize {
@@ -104,12 +101,12 @@ impl<E: Env> Engine<E> {
     }
 }
 
-impl<E: Env, T, X> TxnAttempt<E, T, X> {
+impl<T, X> TxnAttempt<T, X> {
     pub(crate) fn run(
-        engine: &Engine<E>,
+        engine: &DB,
         options: TransactionOptions,
-        body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
-    ) -> Result<TxnAttempt<E, T, X>> {
+        body: &mut impl FnMut(&mut Transaction) -> Result<T, X>,
+    ) -> Result<TxnAttempt<T, X>> {
         let mut transaction = engine.transaction(options);
         let _in_closure = engine.enter_closure();
         let outcome = catch_panic("a transaction closure", || body(&mut transaction))?;
@@ -124,9 +121,9 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
     /// Commits or rolls back, running `body` again after each conflict.
     pub(crate) fn commit(
         mut self,
-        engine: &Engine<E>,
+        engine: &DB,
         options: TransactionOptions,
-        body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+        body: &mut impl FnMut(&mut Transaction) -> Result<T, X>,
     ) -> Result<TxnOutcome<T, X>> {
         // The first retry is immediate, because an async transaction holds up the write queue here.
         let mut attempts = Attempts::new(engine.core()).with_immediate_retry();
@@ -141,7 +138,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
         }
     }
 
-    fn commit_once(self, engine: &Engine<E>, attempts: &mut Attempts<'_, E>) -> Result<TxnOutcome<T, X>> {
+    fn commit_once(self, engine: &DB, attempts: &mut Attempts<'_>) -> Result<TxnOutcome<T, X>> {
         let TxnAttempt { transaction, outcome } = self;
         if let Some(deadlock) = transaction.deadlock {
             return Err(deadlock);
@@ -158,9 +155,9 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
 
 impl<T, X> TxnOutcome<T, X> {
     /// Waits for the sync, and returns the result of the closure.
-    pub(crate) fn make_durable<E: Env>(self, engine: &Engine<E>) -> Result<Result<T, X>> {
+    pub(crate) fn make_durable(self, engine: &DB) -> Result<Result<T, X>> {
         let core = engine.core();
-        planted!(core.env, "async_transaction_not_synced" => return Ok(self.outcome));
+        planted!("async_transaction_not_synced" => return Ok(self.outcome));
         core.make_durable(self.end, core.options.durability)?;
         Ok(self.outcome)
     }

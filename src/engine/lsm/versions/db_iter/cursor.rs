@@ -19,7 +19,6 @@
 use super::{Bounds, ReadView};
 use crate::base::key::{SeqNum, Tag, ValueKind, same};
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::Edge;
@@ -50,7 +49,7 @@ impl NewerVersions {
     /// a copy of `key`.
     fn has_many_versions(&mut self, key: &[u8]) -> bool {
         self.count += 1;
-        let skips_max = knobs::SKIPS_MAX.get(&CurrentEnv);
+        let skips_max = knobs::SKIPS_MAX.get();
         if self.count == skips_max {
             self.key.clear();
             self.key.extend_from_slice(key);
@@ -484,7 +483,7 @@ impl Cursor {
                 skips += 1;
                 // Seek only in the source that has these versions, because the others rarely have more than one. A
                 // version with sequence number 0 is the oldest, so a seek might stay on it.
-                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, skips) && tag.seq() > SeqNum(0) {
+                if knobs::SKIPS_MAX.is_exceeded(skips) && tag.seq() > SeqNum(0) {
                     skips = 0;
                     self.iter.skip_in_child(&self.key, Tag::new(SeqNum(0), ValueKind::Delete))?;
                     continue;
@@ -724,7 +723,7 @@ impl Cursor {
                     merge_base = MergeBase::default();
                 }
                 versions += 1;
-                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, versions) {
+                if knobs::SKIPS_MAX.is_exceeded(versions) {
                     found = Some(self.look_up_newest()?);
                     continue;
                 }

@@ -3,7 +3,6 @@
 use super::Sorted;
 use crate::base::Result;
 use crate::base::key::Tag;
-use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{Limits, ends_after};
 use crate::lsm::data::table::TableIterator;
@@ -13,27 +12,27 @@ use crate::lsm::reads::value::Value;
 use std::sync::Arc;
 
 /// Iterates over a sorted run, keeping one table open at a time.
-pub(in crate::lsm) struct LevelIterator<E: Env> {
-    tables: Sorted<E>,
+pub(in crate::lsm) struct LevelIterator {
+    tables: Sorted,
     fill_cache: bool,
     /// Entries outside these limits may be skipped.
     limits: Option<Arc<Limits>>,
     index: usize,
-    current: Option<TableIterator<E>>,
+    current: Option<TableIterator>,
 }
 
-impl<E: Env> LevelIterator<E> {
-    pub(in crate::lsm) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
+impl LevelIterator {
+    pub(in crate::lsm) fn new(tables: impl Into<Sorted>, fill_cache: bool) -> LevelIterator {
         LevelIterator { tables: tables.into(), fill_cache, limits: None, index: 0, current: None }
     }
 
     /// Lets the cursor omit entries outside `limits`.
-    pub(super) fn within(self, limits: Arc<Limits>) -> LevelIterator<E> {
+    pub(super) fn within(self, limits: Arc<Limits>) -> LevelIterator {
         LevelIterator { limits: Some(limits), ..self }
     }
 
     /// Switches to the table at `index` without seeking in it. Returns `None` if the index is out of range.
-    fn open_table(&mut self, index: usize) -> Option<&mut TableIterator<E>> {
+    fn open_table(&mut self, index: usize) -> Option<&mut TableIterator> {
         if self.current.is_none() || self.index != index {
             self.current = self.tables.get(index).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
         }
@@ -65,12 +64,12 @@ impl<E: Env> LevelIterator<E> {
         Ok(())
     }
 
-    fn positioned(&self) -> &TableIterator<E> {
+    fn positioned(&self) -> &TableIterator {
         self.current.as_ref().expect("the cursor is on an entry")
     }
 }
 
-impl<E: Env> InternalIterator for LevelIterator<E> {
+impl InternalIterator for LevelIterator {
     fn valid(&self) -> bool {
         self.current.as_ref().is_some_and(|current| current.valid())
     }

@@ -23,9 +23,8 @@ use crate::command::store::{Position, Store};
 use crate::psync::position::POSITION_KEY;
 use crate::resp::Encoder;
 use aidb_engine::base::{Error, ErrorKind};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -92,7 +91,7 @@ impl fmt::Display for CommitFailure {
 
 impl std::error::Error for CommitFailure {}
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Writes the changes of the batch in one store write, and releases the locks. [`Plan::changes`] then lists them.
     ///
     /// # Durability
@@ -117,7 +116,7 @@ impl<E: Env> Batch<'_, E> {
         notify(self.plan);
         self.observe_end(Observed::Committed { has_written: written.position.is_some() });
         self.deliver(None);
-        planted!(self.databases, "cmd_watch_after_unlock" => self.raise_watches_unlocked());
+        planted!("cmd_watch_after_unlock" => self.raise_watches_unlocked());
         Ok(written)
     }
 
@@ -227,8 +226,8 @@ impl<E: Env> Batch<'_, E> {
     fn must_keep_expired(&self) -> bool {
         let only_reads = self.plan.work.ran == CommandsRun::OnlyReads;
         if self.plan.work.refusal == Refusal::Follows {
-            planted!(self.databases, "repl_read_expires" => return !only_reads);
-            planted!(self.databases, "repl_maintains" => return only_reads);
+            planted!("repl_read_expires" => return !only_reads);
+            planted!("repl_maintains" => return only_reads);
             // Only the master deletes expired keys.
             return true;
         }
@@ -244,7 +243,7 @@ impl<E: Env> Batch<'_, E> {
         self.plan.work.records.created.clear();
 
         let replies = std::mem::take(&mut self.plan.work.output.replies);
-        planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
+        planted!("cmd_refusal_untold" => let replies = Default::default());
         let failure = CommitFailure { error, replies };
         self.deliver(Some(&failure.to_string()));
         failure
@@ -253,7 +252,7 @@ impl<E: Env> Batch<'_, E> {
     /// Adds the replication position to the write, so that it is stored atomically with the data.
     fn put_position(&mut self) {
         let Some(position) = self.stream_position else { return };
-        planted!(self.databases, "repl_place_apart" => {
+        planted!("repl_place_apart" => {
             let mut writes = WriteBatch::new();
             writes.put(POSITION_KEY, position.encode());
             let _ = self.databases.store.write(&mut writes);
@@ -271,9 +270,9 @@ impl<E: Env> Batch<'_, E> {
         }
 
         for change in self.plan.changes().filter(|change| change.modifies) {
-            planted!(databases, "cmd_watch_after_unlock" => break);
+            planted!("cmd_watch_after_unlock" => break);
             let expired = change.class == Class::Expired;
-            planted!(databases, "cmd_watch_raises_itself" => let expired = false);
+            planted!("cmd_watch_raises_itself" => let expired = false);
             watchers.raise(change.db, change.key, expired);
         }
 
@@ -356,7 +355,7 @@ impl<E: Env> Batch<'_, E> {
         let old_epochs = state.dbs.iter().map(|db| db.epoch);
         let new_epochs = (state.next_epoch..layout.next_epoch).filter(is_written);
         for epoch in old_epochs.chain(new_epochs) {
-            planted!(self.databases, "cmd_flush_keeps_range" => continue);
+            planted!("cmd_flush_keeps_range" => continue);
             if !is_live(epoch) {
                 delete_epoch(&mut work.writes, epoch);
                 if self.databases.names.is_maintained() {
@@ -412,11 +411,7 @@ pub(in crate::command::db) struct Totals {
 }
 
 /// Converts changed keys and elements into store operations.
-pub(in crate::command::db) fn collect<E: Env>(
-    databases: &Databases<E>,
-    work: &mut BatchOverlay,
-    indexes_names: bool,
-) -> Totals {
+pub(in crate::command::db) fn collect(databases: &Databases, work: &mut BatchOverlay, indexes_names: bool) -> Totals {
     let BatchOverlay { records, elements, writes, raw, layout, working_set, .. } = work;
     // Nothing is undone from here on, so the write can take the place of the replaced values.
     if elements.saved_bytes() >= LARGE_WRITE_BYTES {
@@ -426,8 +421,8 @@ pub(in crate::command::db) fn collect<E: Env>(
 
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
-    planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
-    planted!(databases, "cmd_elements_written_first" => { let _ = databases.store.write(writes); });
+    planted!("cmd_range_last" => elements.write_ranges_to(writes));
+    planted!("cmd_elements_written_first" => { let _ = databases.store.write(writes); });
 
     // Free the elements now, so that the store can reuse their memory when it copies the write.
     if writes.bytes() >= LARGE_WRITE_BYTES {
@@ -482,7 +477,7 @@ pub(in crate::command::db) fn collect<E: Env>(
     }
 
     if indexes_names {
-        collect_names(databases, records, writes, raw);
+        collect_names(records, writes, raw);
     }
 
     // A flush or swap still needs to know which databases were written.
@@ -494,22 +489,17 @@ pub(in crate::command::db) fn collect<E: Env>(
 
 /// Updates the name index for the keys that a batch has created or removed.
 #[inline(never)]
-fn collect_names<E: Env>(
-    databases: &Databases<E>,
-    records: &mut ChangedRecords,
-    writes: &mut WriteBatch,
-    raw: &mut Vec<u8>,
-) {
+fn collect_names(records: &mut ChangedRecords, writes: &mut WriteBatch, raw: &mut Vec<u8>) {
     for entry in records.entries.iter().filter(|entry| entry.before.is_some() != entry.header().is_some()) {
         let key = entry.key(&records.keys);
         raw.clear();
         format::put_name_key(raw, entry.epoch, key);
         if entry.before.is_some() {
-            planted!(databases, "cmd_name_outlives_key" => continue);
+            planted!("cmd_name_outlives_key" => continue);
             writes.delete(&*raw);
         } else {
             writes.put(&*raw, b"");
-            planted!(databases, "cmd_filter_misses_new_key" => continue);
+            planted!("cmd_filter_misses_new_key" => continue);
             records.created.push(entry.epoch, entry.position, key);
         }
     }
@@ -517,8 +507,8 @@ fn collect_names<E: Env>(
 
 /// Writes a batch with its changes to the [counts](crate::command::db::upkeep::counts).
 #[inline]
-fn write_counts<E: Env>(
-    databases: &Databases<E>,
+fn write_counts(
+    databases: &Databases,
     hint: u32,
     is_live: &dyn Fn(u32) -> bool,
     work: &mut BatchOverlay,
@@ -532,7 +522,7 @@ fn write_counts<E: Env>(
     }
 
     let mut stripe = databases.counts.take(hint);
-    planted!(databases, "cmd_count_outside_stripe" => stripe.number = 0);
+    planted!("cmd_count_outside_stripe" => stripe.number = 0);
     stripe.write(&records.deltas, is_live, writes, write)
 }
 

@@ -198,13 +198,6 @@ impl<'c> Ctx<'c> {
         self.trees.is_some()
     }
 
-    /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug
-    /// assertions.
-    #[inline(always)]
-    pub fn planted(&self, name: &'static str) -> bool {
-        crate::command::HAS_HANDLER_BUGS && self.store.planted(name)
-    }
-
     /// Returns the command's next random number, derived from the batch's seed.
     pub fn random(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(SEED_STEP);

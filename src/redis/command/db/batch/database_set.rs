@@ -1,7 +1,7 @@
 //! [`DatabaseSet`]: flushes and swaps whole databases by changing which epoch each one refers to.
 
 use super::ctx::Ctx;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 impl<'c> Ctx<'c> {
     #[inline]
@@ -36,7 +36,7 @@ impl DatabaseSet<'_, '_> {
         let layout = self.ctx.work.layout.get_or_insert_with(|| self.ctx.state.layout());
         layout.epochs[self.ctx.db] = layout.next_epoch;
         layout.next_epoch = layout.next_epoch.checked_add(1).expect("epoch counter overflow");
-        planted!(self.ctx, "cmd_epoch_reused" => if let Some(layout) = &mut self.ctx.work.layout {
+        planted!("cmd_epoch_reused" => if let Some(layout) = &mut self.ctx.work.layout {
             layout.next_epoch -= 1;
         });
 

@@ -8,6 +8,7 @@ use crate::command::model::format;
 use aidb_engine::lsm::Value;
 use aidb_engine::lsm::corruption::is_discardable;
 use aidb_engine::store::memory::Edit;
+use aidb_env::hooks;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
@@ -78,7 +79,7 @@ impl ElementEditor<'_, '_> {
     pub(in crate::command) fn delete_all_in_place(&mut self, sorted: &[&[u8]]) {
         self.ctx.assert_unshared();
         let trees = self.ctx.trees.expect("the caller checked is_in_place");
-        let per_change = self.ctx.tuning().internal_limit("cmd.removals_per_change", REMOVALS_PER_CHANGE);
+        let per_change = hooks::limit("cmd.removals_per_change", REMOVALS_PER_CHANGE);
         for keys in sorted.chunks(per_change as usize) {
             self.ctx.work.in_place.change(trees, keys[0], Edit::RemoveAll(keys));
         }
@@ -94,7 +95,7 @@ impl ElementEditor<'_, '_> {
 
     /// Removes all elements from a collection with `size` members. Small collections use point deletes.
     pub(in crate::command) fn delete_members(&mut self, id: u64, size: u64) -> Result<(), Failure> {
-        if size > self.ctx.tuning().internal_limit("cmd.elements_deleted", SINGLE_DELETES_MAX) {
+        if size > hooks::limit("cmd.elements_deleted", SINGLE_DELETES_MAX) {
             self.delete_collection(id);
             return Ok(());
         }

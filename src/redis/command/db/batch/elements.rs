@@ -477,7 +477,7 @@ mod tests {
     proptest! {
         #[test]
         fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
-            let store = MemoryStore::<aidb_engine::env::StdEnv>::new();
+            let store = MemoryStore::new();
             let mut writes = WriteBatch::new();
             for (key, value) in &stored {
                 writes.put([*key], [*value]);

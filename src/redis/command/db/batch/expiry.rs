@@ -7,7 +7,7 @@ use super::changes::Class;
 use super::ctx::Ctx;
 use crate::command::Failure;
 use crate::command::model::format::Header;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 impl<'c> Ctx<'c> {
     #[inline(always)]
@@ -64,7 +64,7 @@ impl KeyExpiry<'_, '_> {
     /// Removes the expired key of an entry.
     pub(in crate::command::db) fn remove_expired(&mut self, at: usize, key: &[u8]) {
         let header = self.ctx.work.records.entries[at].header().copied();
-        planted!(self.ctx, "cmd_expired_keeps_elements" => let header = None);
+        planted!("cmd_expired_keeps_elements" => let header = None);
         if let Some(Header { kind, split: Some((id, size)), .. }) = header {
             (self.ctx.shared.upkeep(kind).delete_expired)(self.ctx, id, size);
         }
@@ -72,7 +72,7 @@ impl KeyExpiry<'_, '_> {
         self.ctx.notify(key, Class::Expired, "expired");
         self.ctx.work.records.expired.push(at);
         self.ctx.work.set(at, KeyState::Absent);
-        planted!(self.ctx, "cmd_expiry_unlogged" => return);
+        planted!("cmd_expiry_unlogged" => return);
         self.ctx.log().push(&[b"DEL", key]);
     }
 }

@@ -171,7 +171,7 @@ impl InPlace {
 }
 
 #[cfg(test)]
-impl<E: aidb_engine::env::Env> super::Batch<'_, E> {
+impl super::Batch<'_> {
     /// Returns the number of changes that the undo logs hold.
     pub(in crate::command) fn changes_in_place(&self) -> usize {
         self.plan.work.in_place.len()

@@ -6,6 +6,7 @@ use crate::command::db::names::lookup::NarrowedRecords;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self, Header, POSITION_END, Zone};
 use crate::command::store::Store;
+use aidb_env::hooks;
 use std::ops::{ControlFlow, Range};
 
 /// Tombstones that one scan call may skip per unit of `COUNT`, which is first raised to at least [`SCAN_COUNT_MIN`].
@@ -156,6 +157,6 @@ pub(in crate::command::db) fn record_range(epoch: u32, positions: &Range<u64>) -
 pub(super) fn horizon(store: &dyn Store, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let usual = count.max(SCAN_COUNT_MIN).saturating_mul(TOMBSTONES_EACH);
-    let tombstones = store.limit("cmd.scan_tombstones", usual as u64);
+    let tombstones = hooks::limit("cmd.scan_tombstones", usual as u64);
     Ok(store.horizon(from, to, count.saturating_add(1), tombstones as usize)?)
 }

@@ -54,21 +54,20 @@ use crate::command::store::ElementTrees;
 use crate::command::{CommandFn, Failure};
 use crate::psync::StreamPosition;
 use crate::resp::Encoder;
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 /// Runs commands under their key locks and commits them atomically. Dropping it discards uncommitted changes.
-pub struct Batch<'d, E: Env> {
-    pub(super) databases: &'d Databases<E>,
+pub struct Batch<'d> {
+    pub(super) databases: &'d Databases,
     trees: Option<ElementTrees<'d>>,
-    pub(super) locks: KeyLocks<'d, E>,
+    pub(super) locks: KeyLocks<'d>,
     pub(super) plan: &'d mut Plan,
     pub(super) context: Context,
     /// The sub-millisecond part of the timestamp, in microseconds.
     pub(super) micros: u16,
-    pub(super) served: Vec<ServedClient<E>>,
+    pub(super) served: Vec<ServedClient>,
     pub(super) fan_out: Option<Box<FanOut>>,
     /// The options for blocking the client of the last command.
     pub(super) block_options: BlockOptions,
@@ -100,20 +99,20 @@ pub enum Executed {
     Stopped(Stopped),
 }
 
-impl<E: Env> Drop for Batch<'_, E> {
+impl Drop for Batch<'_> {
     fn drop(&mut self) {
-        planted!(self.databases, "cmd_elements_outlive_batch" => return);
+        planted!("cmd_elements_outlive_batch" => return);
         self.plan.work.in_place.undo_to(self.trees, 0);
     }
 }
 
-impl<'d, E: Env> Batch<'d, E> {
+impl<'d> Batch<'d> {
     pub(super) fn begin(
-        databases: &'d Databases<E>,
-        locks: KeyLocks<'d, E>,
+        databases: &'d Databases,
+        locks: KeyLocks<'d>,
         plan: &'d mut Plan,
         context: Context,
-    ) -> Batch<'d, E> {
+    ) -> Batch<'d> {
         databases.observe(|| Observed::Began);
         plan.work.reset();
         plan.work.output.reads.reset(plan.notes_reads);
@@ -249,10 +248,10 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Reverts the changes of the running command.
     pub(super) fn undo(&mut self) {
-        planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.elements.begin_command());
-        planted!(self.databases, "cmd_directory_outlives_undo" => self.plan.work.companions.begin_command());
+        planted!("cmd_undo_keeps_elements" => self.plan.work.elements.begin_command());
+        planted!("cmd_directory_outlives_undo" => self.plan.work.companions.begin_command());
         let mut start = self.plan.work.take_command_start();
-        planted!(self.databases, "cmd_undo_keeps_elements" => start.in_place = usize::MAX);
+        planted!("cmd_undo_keeps_elements" => start.in_place = usize::MAX);
         self.ctx(0).undo_to(start);
     }
 
@@ -277,7 +276,7 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Starts a command: later undos keep all earlier changes.
     pub(super) fn begin_command(&mut self) {
         let has_layout = self.plan.work.layout.is_some();
-        planted!(self.databases, "cmd_swap_back_unwatched" => let has_layout = false);
+        planted!("cmd_swap_back_unwatched" => let has_layout = false);
         if has_layout {
             self.note_exchanged();
         }

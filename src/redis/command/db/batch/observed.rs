@@ -1,6 +1,6 @@
 //! [`Observed`]: batch and session events that the simulator checks against its reference model.
 //!
-//! Only the simulator installs an observer. Release builds of `aikv` emit no events, because [`Env::HAS_PLANTED_BUGS`]
+//! Only the simulator installs an observer. Release builds of `aikv` emit no events, because `hooks::ENABLED`
 //! is false there.
 #![expect(missing_docs, reason = "each field is the value of that name at the event")]
 
@@ -9,10 +9,9 @@ use crate::command::db::format::LAYOUT_KEY;
 use crate::command::db::{Batch, DatabaseSnapshot, Databases, Plan, State};
 use crate::resp::Protocol;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 
 /// A callback that runs on the thread that emits each event.
-pub(in crate::command::db) type Observer<E> = fn(&Databases<E>, Observed<'_>);
+pub(in crate::command::db) type Observer = fn(&Databases, Observed<'_>);
 
 /// An observed event. Batch events are emitted under the batch's locks. A `waiter` is an id that is unique among
 /// currently blocked clients.
@@ -55,11 +54,11 @@ pub enum Observed<'a> {
         peer: &'a str,
     },
     Sent(&'a [u8]),
-    /// A coverage point was reached; see [`Env::reached`].
+    /// A coverage point was reached; see `hooks::reached`.
     Reached(&'static str),
 }
 
-/// An event of a connection that can move between leaders, reported through [`Env::observe`]. Each session that serves
+/// An event of a connection that can move between leaders, reported through `hooks::observe`. Each session that serves
 /// it is an attachment with an increasing `number`.
 #[non_exhaustive]
 pub enum AttachmentEvent {
@@ -123,7 +122,7 @@ impl<'a> ObservedCommit<'a> {
 }
 
 /// Waits until no batch is running, then exposes the contents to the observer.
-pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: Occasion) {
+pub(in crate::command::db) fn show(databases: &Databases, occasion: Occasion) {
     if databases.observer().is_none() {
         return;
     }
@@ -133,7 +132,7 @@ pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: O
 }
 
 /// Like [`show`], but the caller already holds the exclusive lock on `state`.
-pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occasion: Occasion, state: &State) {
+pub(in crate::command::db) fn show_locked(databases: &Databases, occasion: Occasion, state: &State) {
     let snapshot = || {
         // A group's store appears empty unless this node is its leader.
         if databases.store.get(LAYOUT_KEY)?.is_none() {
@@ -145,8 +144,8 @@ pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occa
 }
 
 /// Reports function library commands to the observer as a batch around their `write`.
-pub(in crate::command::db) fn observe_aside<E: Env, T>(
-    databases: &Databases<E>,
+pub(in crate::command::db) fn observe_aside<T>(
+    databases: &Databases,
     commands: &[Vec<&[u8]>],
     write: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
@@ -163,7 +162,7 @@ pub(in crate::command::db) fn observe_aside<E: Env, T>(
     written
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Describes a command that has just run.
     pub(in crate::command::db) fn ran<'a>(
         &self,

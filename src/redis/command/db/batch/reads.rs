@@ -5,7 +5,6 @@
 
 use crate::command::db::{Batch, Plan};
 use crate::command::registry::{REACHES, READONLY, Spec};
-use aidb_engine::env::Env;
 
 /// The keys that a batch has read, if tracking is enabled.
 #[derive(Debug, Default)]
@@ -42,7 +41,7 @@ impl Plan {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Removes and returns the most recent command's keys. That command is about to block, and will read them again
     /// when it is unblocked.
     pub fn take_awaited(&mut self) -> Vec<Vec<u8>> {

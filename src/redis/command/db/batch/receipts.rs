@@ -6,7 +6,6 @@
 use super::Batch;
 use super::changes::Message;
 use super::overlay::CommandsRun;
-use aidb_engine::env::Env;
 
 /// Produces the receipt for a blocked client, inside the batch that serves it.
 pub trait WaiterReceipt: Send + Sync {
@@ -18,7 +17,7 @@ pub trait WaiterReceipt: Send + Sync {
     fn complete(&self, reply: Option<&[u8]>) -> (Vec<u8>, Vec<u8>);
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Returns whether a write command has run and the batch has an effect that must not be repeated.
     pub fn needs_receipt(&self) -> bool {
         self.plan.work.ran == CommandsRun::Write && (self.plan.work.changed || !self.plan.messages().is_empty())

@@ -23,7 +23,7 @@ use aidb_engine::base::Error;
 use aidb_engine::base::hash::scatter;
 use aidb_engine::lsm::Value;
 use aidb_engine::lsm::corruption::is_corrupt_blob;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// The type of a replaced record, and the id and size of its elements.
 type OldElements = (Kind, (u64, u64));
@@ -347,7 +347,7 @@ impl Ctx<'_> {
 
     #[inline]
     pub(super) fn has_expired(&self, header: &Header) -> bool {
-        planted!(self, "cmd_expired_written_to" => if !self.reading { return false });
+        planted!("cmd_expired_written_to" => if !self.reading { return false });
         header.expired(self.now_ms)
     }
 

@@ -1,6 +1,4 @@
-//! [`BatchServices`]: the database services that a running command uses, with the environment type erased.
-//!
-//! This lets command code be compiled once for all environments. Snapshot readers have their own implementation.
+//! [`BatchServices`]: the database services that a running command uses. Snapshot readers have their own.
 
 use crate::command::Failure;
 use crate::command::db::names::NameIndex;
@@ -12,7 +10,6 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::store::Readers;
 use aidb_engine::base::Result;
 use aidb_engine::base::memory_pool::MemoryPool;
-use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -90,7 +87,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn note_copy_marker(&self) {}
 }
 
-impl<E: Env> BatchServices for Databases<E> {
+impl BatchServices for Databases {
     fn new_number(&self) -> Result<u64> {
         self.ids.issue()
     }

@@ -23,6 +23,7 @@ use crate::resp::Encoder;
 use aidb_engine::base::coding::{Decoder, put_slice, put_u64};
 use aidb_engine::base::memory_pool::Reservation;
 use aidb_engine::lsm::{Value, WriteBatch};
+use aidb_env::hooks;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -148,7 +149,7 @@ impl<'c> Sorter<'c> {
             len: 0,
             granted_bytes: if ctx.steps().are_taken() { step_bytes } else { SMALL_BYTES_MAX },
             may_spill: ctx.steps().are_taken(),
-            run_bytes_max: ctx.tuning().internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
+            run_bytes_max: hooks::limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
             step_bytes,
             reservation: None,
             memory: ctx.work.working_set.repeatable().cloned(),

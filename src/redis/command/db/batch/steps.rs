@@ -22,7 +22,7 @@ use crate::command::db::{Ctx, Use, records};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::ops::ControlFlow;
 
 /// The size of a step, and of a reply chunk.
@@ -96,7 +96,7 @@ impl StepWriter<'_> {
     }
 
     fn write_in_parts(&self, writes: &mut WriteBatch) -> aidb_engine::base::Result<()> {
-        let operations_max = self.store.limit("cmd.step_operations", WRITE_OPERATIONS_MAX as u64) as usize;
+        let operations_max = hooks::limit("cmd.step_operations", WRITE_OPERATIONS_MAX as u64) as usize;
         if writes.len() <= operations_max {
             return self.store.write(writes).map(drop);
         }
@@ -135,11 +135,7 @@ impl<'c> StepPolicy<'_, 'c> {
     /// Returns the budget for one step, which is unlimited unless the command [takes steps](Self::are_taken).
     #[inline]
     pub(in crate::command) fn budget(self) -> StepBudget {
-        StepBudget(if self.are_taken() {
-            self.ctx.tuning().internal_limit("cmd.step_bytes", STEP_BYTES) as usize
-        } else {
-            usize::MAX
-        })
+        StepBudget(if self.are_taken() { hooks::limit("cmd.step_bytes", STEP_BYTES) as usize } else { usize::MAX })
     }
 
     /// Returns whether a string result of `bytes` for `key` stays in the batch, and reserves memory for it if so. Steps
@@ -156,7 +152,7 @@ impl<'c> StepPolicy<'_, 'c> {
         } else {
             (self.ctx.memory().spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
         };
-        if bytes as u64 > self.ctx.tuning().internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
+        if bytes as u64 > hooks::limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
             return Ok(false);
         }
         // The first result reserves for its replacements too, because a later shortage would end the batch.
@@ -240,8 +236,8 @@ impl ResultBuilder<'_, '_> {
         let mut writes = WriteBatch::new();
         let marker = copy_key(self.ctx.epoch, id);
         let is_first = self.ctx.work.elements.get(&marker).is_none();
-        planted!(self.ctx, "cmd_step_unmarked" => let is_first = false);
-        planted!(self.ctx, "cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
+        planted!("cmd_step_unmarked" => let is_first = false);
+        planted!("cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
         if is_first {
             writes.put(&marker, key);
         }

@@ -10,11 +10,10 @@ use super::overlay::Refusal;
 use super::rights::Rights;
 use crate::command::Failure;
 use aidb_engine::base::ErrorKind;
-use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Returns the error that every write command gets in this batch.
     pub fn write_refusal(&self) -> Option<Failure> {
         self.plan.work.refusal.failure()

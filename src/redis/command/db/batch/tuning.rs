@@ -3,6 +3,7 @@
 use super::ctx::Ctx;
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
+use aidb_env::hooks;
 
 /// On disk, payloads longer than this are not rewritten for every small change.
 const REWRITTEN_BYTES_MAX: u64 = 1024;
@@ -30,15 +31,10 @@ impl<'a> Tuning<'a, '_> {
         self.ctx.shared.module_settings()
     }
 
-    /// Returns an internal limit, which the simulator may lower.
-    pub(in crate::command) fn internal_limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.ctx.store.limit(name, usual)
-    }
-
     /// Returns whether a payload of this length is too long to be written for each small change.
     #[inline]
     pub(in crate::command) fn is_expensive_to_rewrite(&self, bytes: usize) -> bool {
-        !self.ctx.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
+        !self.ctx.is_in_place() && bytes as u64 > hooks::limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
     }
 
     /// Returns whether a payload is expensive to rewrite, and is read about as fast from an element as from its record.
@@ -47,6 +43,6 @@ impl<'a> Tuning<'a, '_> {
         // Integers and `embstr` strings must stay inline under any limit.
         bytes > 64
             && !self.ctx.is_in_place()
-            && bytes as u64 > self.internal_limit("cmd.inline_edit_bytes", INLINE_EDIT_BYTES_MAX)
+            && bytes as u64 > hooks::limit("cmd.inline_edit_bytes", INLINE_EDIT_BYTES_MAX)
     }
 }

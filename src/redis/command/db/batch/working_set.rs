@@ -17,7 +17,6 @@ use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::command::registry::{DENYOOM, Spec, WRITE};
 use crate::command::{Failure, Outcome};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -228,7 +227,7 @@ impl Ctx<'_> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Lets the remaining commands exceed the pool's limits, because the batch can no longer be repeated.
     pub fn force_memory(&mut self) {
         self.plan.work.working_set.is_forced = true;

@@ -26,8 +26,8 @@ use crate::command::model::format::key_hash;
 use crate::command::registry::{Keys, READONLY, Spec};
 use crate::command::{CommandFn, Failure};
 use crate::resp::{Encoder, Protocol, ReplyStream};
-use aidb_engine::env::{Env, Mutex};
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -94,7 +94,7 @@ pub struct Request<'a> {
 }
 
 /// A client that waits in a blocking command until one of its keys has data.
-pub struct BlockedClient<E: Env> {
+pub struct BlockedClient {
     db: usize,
     run: CommandFn,
     spec: &'static Spec,
@@ -111,15 +111,15 @@ pub struct BlockedClient<E: Env> {
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
     /// Cleared once the client has been served or has stopped waiting.
-    is_waiting: Mutex<E, bool>,
+    is_waiting: Mutex<bool>,
     is_outdated: AtomicBool,
     receipt: OnceLock<Box<dyn WaiterReceipt>>,
     may_stream: AtomicBool,
     /// The reply with its deferred parts, if it has any.
-    stream: OnceLock<Mutex<E, Option<ReplyStream>>>,
+    stream: OnceLock<Mutex<Option<ReplyStream>>>,
 }
 
-impl<E: Env> BlockedClient<E> {
+impl BlockedClient {
     /// Sets the receipt to store when the client is served. Must be called before the batch that blocked it ends.
     pub fn set_receipt(&self, receipt: Box<dyn WaiterReceipt>) {
         assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
@@ -194,12 +194,12 @@ impl<E: Env> BlockedClient<E> {
     }
 
     /// Unblocks the client and removes it from its keys' queues. Returns false if it has already been served.
-    pub(in crate::command::db) fn leave(self: &Arc<Self>, databases: &Databases<E>) -> bool {
+    pub(in crate::command::db) fn leave(self: &Arc<Self>, databases: &Databases) -> bool {
         // Clearing the flag stops batches from serving the client, even though it is still queued.
         let mut is_waiting = self.is_waiting.lock();
         let was_waiting = std::mem::take(&mut *is_waiting);
         databases.observe(|| Observed::Left { waiter: Arc::as_ptr(self).addr() });
-        planted!(databases, "cmd_leaver_served" => *is_waiting = true);
+        planted!("cmd_leaver_served" => *is_waiting = true);
         drop(is_waiting);
         databases.reached("cmd.waiter_left");
 
@@ -211,15 +211,15 @@ impl<E: Env> BlockedClient<E> {
 }
 
 /// A served client, whose reply is held back until the batch commits.
-pub(in crate::command::db) struct ServedClient<E: Env> {
-    waiter: Arc<BlockedClient<E>>,
+pub(in crate::command::db) struct ServedClient {
+    waiter: Arc<BlockedClient>,
     reply: Vec<u8>,
     /// The number of changes in the batch when the reply was made.
     changes_seen: usize,
 }
 
 /// The first client in each line, keyed by arrival number.
-type Heads<E> = BTreeMap<u64, Arc<BlockedClient<E>>>;
+type Heads = BTreeMap<u64, Arc<BlockedClient>>;
 
 /// Maps a database and key to the batch's change count when that key's waiters were last served.
 type ServedAt = BTreeMap<(usize, Vec<u8>), usize>;
@@ -235,9 +235,9 @@ enum Attempt {
     FoundNothing,
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Blocks the client of the last request, which failed with `Failure::Empty`.
-    pub fn wait(&mut self, request: Request<'_>, empty: EmptyReply) -> Arc<BlockedClient<E>> {
+    pub fn wait(&mut self, request: Request<'_>, empty: EmptyReply) -> Arc<BlockedClient> {
         self.wait_with_rights(request, empty, None)
     }
 
@@ -248,7 +248,7 @@ impl<E: Env> Batch<'_, E> {
         request: Request<'_>,
         empty: EmptyReply,
         rights: Option<Arc<dyn Rights>>,
-    ) -> Arc<BlockedClient<E>> {
+    ) -> Arc<BlockedClient> {
         let watchers = self.databases.locks.watchers();
         let mut keys = Vec::new();
         request.spec.key_positions(request.args, &mut |at| keys.push(at));
@@ -266,7 +266,7 @@ impl<E: Env> Batch<'_, E> {
         }
 
         let number = watchers.next_arrival();
-        planted!(self.databases, "cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
+        planted!("cmd_waiter_jumps_queue" => let number = u64::MAX - 1 - number);
         let line = self.line.take().unwrap_or(WaitingLine::Alone(number));
         let waiter = Arc::new(BlockedClient {
             db: request.db,
@@ -281,7 +281,7 @@ impl<E: Env> Batch<'_, E> {
             retry_ms: self.retry_ms.take(),
             rights,
             deliver: request.deliver,
-            is_waiting: Mutex::<E, _>::new(true),
+            is_waiting: Mutex::new(true),
             is_outdated: AtomicBool::new(false),
             receipt: OnceLock::new(),
             may_stream: AtomicBool::new(false),
@@ -294,7 +294,7 @@ impl<E: Env> Batch<'_, E> {
             keys: &waiter.keys,
         });
         for (number, &at) in waiter.keys.iter().enumerate() {
-            planted!(self.databases, "cmd_waiter_lost" => if number > 0 { break });
+            planted!("cmd_waiter_lost" => if number > 0 { break });
             watchers.change_waiters(waiter.db, &waiter.args[at], &mut |waiters| waiters.add(&waiter));
         }
         waiter
@@ -312,7 +312,7 @@ impl<E: Env> Batch<'_, E> {
     fn serve_changes(&mut self, from: usize) {
         let mut at = from;
         let mut served_at = ServedAt::new();
-        planted!(self.databases, "cmd_served_wake_nobody" => {
+        planted!("cmd_served_wake_nobody" => {
             for at in from..self.changes() {
                 self.serve_change(at, &mut served_at);
             }
@@ -357,7 +357,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Returns the first client of each line at a key.
-    fn heads(&self, db: usize, key: &[u8]) -> Heads<E> {
+    fn heads(&self, db: usize, key: &[u8]) -> Heads {
         let mut heads = Heads::new();
         self.databases.locks.watchers().visit_waiters(db, key, &mut |waiters| {
             heads.extend(waiters.heads().map(|head| (head.place.number, head.clone())));
@@ -366,7 +366,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Serves a key's waiters in FIFO order until every line runs out of data.
-    fn serve_key(&mut self, db: usize, key: &[u8], mut heads: Heads<E>) {
+    fn serve_key(&mut self, db: usize, key: &[u8], mut heads: Heads) {
         while let Some((_, waiter)) = heads.pop_first() {
             let attempt = self.serve_client(db, key, &waiter);
             if attempt == Attempt::FoundNothing {
@@ -385,7 +385,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Runs the command of a blocked client, as if `key` were its only key.
-    fn serve_client(&mut self, db: usize, key: &[u8], waiter: &Arc<BlockedClient<E>>) -> Attempt {
+    fn serve_client(&mut self, db: usize, key: &[u8], waiter: &Arc<BlockedClient>) -> Attempt {
         let mut is_waiting = waiter.is_waiting.lock();
         if !*is_waiting {
             return Attempt::Finished;
@@ -448,7 +448,7 @@ impl<E: Env> Batch<'_, E> {
         self.databases.reached("cmd.waiter_served");
         let served = ServedClient { waiter: waiter.clone(), reply: out.bytes().to_vec(), changes_seen: self.changes() };
         if out.has_deferred() {
-            waiter.stream.get_or_init(|| Mutex::<E, _>::new(Some(out.take_replies())));
+            waiter.stream.get_or_init(|| Mutex::new(Some(out.take_replies())));
         }
         self.served.push(served);
         Attempt::Finished

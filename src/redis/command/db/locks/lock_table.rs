@@ -29,7 +29,7 @@
 use crate::command::model::format::key_hash;
 use crate::command::model::slot::SLOTS;
 use aidb_engine::base::prefetch::prefetch;
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
+use aidb_env::{Condvar, Mutex};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,16 +127,16 @@ const _: () = assert!(size_of::<CacheLine>() == 64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestId(u64);
 
-enum Waiter<E: Env> {
-    Thread(Arc<Condvar<E>>),
+enum Waiter {
+    Thread(Arc<Condvar>),
     Task(Waker),
 }
 
-struct Request<E: Env> {
+struct Request {
     claims: Vec<Claim>,
     /// The number of claims that have not been granted yet.
     pending_claims: usize,
-    waiter: Waiter<E>,
+    waiter: Waiter,
 }
 
 /// A lock that has waiters, or whose word is occupied by another lock.
@@ -147,17 +147,17 @@ struct MappedLock {
     waiting: VecDeque<(RequestId, Claim)>,
 }
 
-struct Queue<E: Env> {
+struct Queue {
     /// Requests that are still waiting or have not yet picked up their locks.
-    requests: BTreeMap<RequestId, Request<E>>,
+    requests: BTreeMap<RequestId, Request>,
     by_lock: BTreeMap<LockId, MappedLock>,
     last: RequestId,
 }
 
-impl<E: Env> Queue<E> {
+impl Queue {
     /// Returns the oldest task that was granted its locks but has not picked them up.
     fn woken_task(&self) -> Option<RequestId> {
-        let is_woken = |request: &Request<E>| request.pending_claims == 0 && matches!(request.waiter, Waiter::Task(_));
+        let is_woken = |request: &Request| request.pending_claims == 0 && matches!(request.waiter, Waiter::Task(_));
         self.requests.iter().find(|(_, request)| is_woken(request)).map(|(id, _)| *id)
     }
 
@@ -171,18 +171,18 @@ impl<E: Env> Queue<E> {
 }
 
 /// Fair reader-writer locks for keys. A list of claims must not contain a lock twice.
-pub(in crate::command::db) struct LockTable<E: Env> {
+pub(in crate::command::db) struct LockTable {
     lines: Box<[CacheLine]>,
-    queue: Mutex<E, Queue<E>>,
+    queue: Mutex<Queue>,
 }
 
-impl<E: Env> LockTable<E> {
+impl LockTable {
     /// Creates a lock table sized for `slots` hash slots.
-    pub(in crate::command::db) fn new(slots: usize) -> LockTable<E> {
+    pub(in crate::command::db) fn new(slots: usize) -> LockTable {
         let line_count = (LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN);
         let line = |_| const { CacheLine([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
         let queue = Queue { requests: BTreeMap::new(), by_lock: BTreeMap::new(), last: RequestId::default() };
-        LockTable { lines: (0..line_count).map(line).collect(), queue: Mutex::<E, _>::new(queue) }
+        LockTable { lines: (0..line_count).map(line).collect(), queue: Mutex::new(queue) }
     }
 
     /// Returns a lock's word index. The mapping is monotonic, so locks that share a word are adjacent in the map.
@@ -259,7 +259,7 @@ impl<E: Env> LockTable<E> {
 
     /// Tries to acquire a lock under the mutex, when its word is contended or occupied by another lock.
     #[cold]
-    fn acquire_in_map(&self, queue: &mut Queue<E>, claim: Claim) -> bool {
+    fn acquire_in_map(&self, queue: &mut Queue, claim: Claim) -> bool {
         let mapped = self.mapped(queue, claim.lock());
         let is_taken = mapped.waiting.is_empty() && self.add_holder(mapped, claim);
         self.grant(queue, claim.lock());
@@ -268,7 +268,7 @@ impl<E: Env> LockTable<E> {
 
     /// Returns the lock's map entry, creating it if needed. The caller must then add a waiter or call
     /// [`grant`](Self::grant).
-    fn mapped<'q>(&self, queue: &'q mut Queue<E>, lock: LockId) -> &'q mut MappedLock {
+    fn mapped<'q>(&self, queue: &'q mut Queue, lock: LockId) -> &'q mut MappedLock {
         self.word(lock).fetch_or(CONTENDED, Ordering::AcqRel);
         queue.by_lock.entry(lock).or_default()
     }
@@ -330,7 +330,7 @@ impl<E: Env> LockTable<E> {
     }
 
     #[cold]
-    fn release_in_map(&self, queue: &mut Queue<E>, claim: Claim) {
+    fn release_in_map(&self, queue: &mut Queue, claim: Claim) {
         let mapped = queue.by_lock.get_mut(&claim.lock()).expect("a holder is in the word or in the map");
         debug_assert!(mapped.holders >= claim.weight(), "the holders of a lock are all in its word, or all in the map");
         mapped.holders -= claim.weight();
@@ -340,7 +340,7 @@ impl<E: Env> LockTable<E> {
     /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`REVOKE_TIMEOUT`], and gives up, returning
     /// false, as soon as the callback returns false.
     pub(super) fn acquire(&self, claims: &[Claim], keeps_waiting: &mut dyn FnMut() -> bool) -> bool {
-        let granted = Arc::<Condvar<E>>::default();
+        let granted = Arc::<Condvar>::default();
         let mut queue = self.queue.lock();
         let id = self.push(&mut queue, claims.to_vec(), Waiter::Thread(granted.clone()));
 
@@ -404,7 +404,7 @@ impl<E: Env> LockTable<E> {
     }
 
     /// Registers a request, acquiring the locks that are free and queueing for the rest.
-    fn push(&self, queue: &mut Queue<E>, claims: Vec<Claim>, waiter: Waiter<E>) -> RequestId {
+    fn push(&self, queue: &mut Queue, claims: Vec<Claim>, waiter: Waiter) -> RequestId {
         queue.last.0 += 1;
         let id = queue.last;
 
@@ -431,7 +431,7 @@ impl<E: Env> LockTable<E> {
     }
 
     /// Removes a request from every wait queue and releases any locks it was granted.
-    fn remove(&self, queue: &mut Queue<E>, id: RequestId) {
+    fn remove(&self, queue: &mut Queue, id: RequestId) {
         let Some(request) = queue.requests.remove(&id) else { return };
         for claim in request.claims {
             let is_removed = queue.stop_waiting(id, claim) || self.release_in_word(claim).is_ok();
@@ -446,7 +446,7 @@ impl<E: Env> LockTable<E> {
     /// Grants a lock to waiters in FIFO order until one conflicts with the holders. Removes the lock's map entry once
     /// it is no longer needed.
     #[cold]
-    fn grant(&self, queue: &mut Queue<E>, lock: LockId) {
+    fn grant(&self, queue: &mut Queue, lock: LockId) {
         let Some(mapped) = queue.by_lock.get_mut(&lock) else { return };
         while let Some(&(id, claim)) = mapped.waiting.front() {
             if !self.add_holder(mapped, claim) {
@@ -482,7 +482,6 @@ impl<E: Env> LockTable<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
     use proptest::prelude::*;
 
     fn conflict(first: &[Claim], second: &[Claim]) -> bool {
@@ -496,7 +495,7 @@ mod tests {
         fn request_waits_iff_an_earlier_one_conflicts(
             steps in prop::collection::vec((prop::collection::btree_map(0..5_u64, any::<bool>(), 1..4), 0..12_usize), 1..40),
         ) {
-            let table = LockTable::<StdEnv>::new(1);
+            let table = LockTable::new(1);
             let mut open = Vec::<(Option<RequestId>, Vec<Claim>)>::new();
             let end = |(id, claims): (Option<RequestId>, Vec<Claim>)| {
                 table.release(&id.map_or(claims, |id| table.pick_up(id).unwrap_or_default()));
@@ -523,7 +522,7 @@ mod tests {
 
     #[test]
     fn a_thread_does_not_wait_for_tasks_that_cannot_run() {
-        let table = LockTable::<StdEnv>::new(1);
+        let table = LockTable::new(1);
         let claims = [Claim::exclusive(WHOLE)];
         let tasks = [(); 3].map(|()| table.enqueue(claims.to_vec(), Waker::noop()));
         assert!(table.acquire(&claims, &mut || true));
@@ -532,7 +531,7 @@ mod tests {
 
     #[test]
     fn only_the_sole_reader_can_upgrade() {
-        let table = LockTable::<StdEnv>::new(1);
+        let table = LockTable::new(1);
         let [in_word, in_map] = [1, 2].map(|lock| Claim::new(lock, true));
         assert!(table.try_acquire(&[in_word, in_map]) && table.try_acquire(&[in_word, in_map]));
         assert!(!table.try_upgrade(1) && !table.try_upgrade(2));
@@ -544,7 +543,7 @@ mod tests {
 
     #[test]
     fn locks_sharing_a_word_provide_mutual_exclusion() {
-        let table = LockTable::<StdEnv>::new(1);
+        let table = LockTable::new(1);
         let counters = [0; 3].map(AtomicU64::new);
         let count = |thread: usize| {
             for round in 0..3000 {

@@ -24,10 +24,9 @@ use super::watchers::KeyWatchers;
 use crate::command::db::{Batch, Plan, State, only_reads};
 use crate::command::model::format::key_hash;
 use crate::command::registry::{EXCLUSIVE, REACHES, Spec};
-use crate::command::store::Store;
-use aidb_engine::env::{Env, RwLock};
-use aidb_engine::planted;
-use lock_api::{RwLockReadGuard, RwLockWriteGuard};
+use aidb_env::RwLock;
+use aidb_env::planted;
+use aidb_env::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
@@ -86,7 +85,7 @@ impl LockSet {
 
     /// Returns the claims in sorted order.
     #[inline]
-    fn claims<E: Env>(&self, table: &LockTable<E>) -> Claims {
+    fn claims(&self, table: &LockTable) -> Claims {
         if self.scope >= Scope::All {
             return Claims::Listed(vec![Claim::exclusive(WHOLE)]);
         }
@@ -99,7 +98,7 @@ impl LockSet {
         }
     }
 
-    fn sorted_claims<E: Env>(&self, table: &LockTable<E>) -> Vec<Claim> {
+    fn sorted_claims(&self, table: &LockTable) -> Vec<Claim> {
         let mut claims = Vec::with_capacity(1 + self.written.len() + self.read.len());
         claims.push(Claim::new(WHOLE, true));
         claims.extend(self.written.iter().map(|hash| Claim::exclusive(lock_of(*hash))));
@@ -145,12 +144,12 @@ impl Deref for Claims {
 }
 
 /// A guard for the layout lock.
-pub(in crate::command::db) enum Access<'d, E: Env> {
-    Shared(RwLockReadGuard<'d, E::RawRwLock, State>),
-    Exclusive(RwLockWriteGuard<'d, E::RawRwLock, State>),
+pub(in crate::command::db) enum Access<'d> {
+    Shared(RwLockReadGuard<'d, State>),
+    Exclusive(RwLockWriteGuard<'d, State>),
 }
 
-impl<E: Env> Access<'_, E> {
+impl Access<'_> {
     pub(in crate::command::db) fn state(&self) -> &State {
         match self {
             Access::Shared(guard) => guard,
@@ -165,13 +164,13 @@ impl<E: Env> Access<'_, E> {
 }
 
 /// A guard that holds a plan's locks.
-pub struct KeyLocks<'d, E: Env> {
+pub struct KeyLocks<'d> {
     // Field order matters: the layout lock is released before the key locks.
-    pub(in crate::command::db) access: Access<'d, E>,
-    pub(in crate::command::db) keys: HeldKeys<'d, E>,
+    pub(in crate::command::db) access: Access<'d>,
+    pub(in crate::command::db) keys: HeldKeys<'d>,
 }
 
-impl<E: Env> KeyLocks<'_, E> {
+impl KeyLocks<'_> {
     /// Tries to acquire the locks for one more request before the batch starts.
     pub(in crate::command::db) fn try_extend(&mut self, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
         if spec.has(EXCLUSIVE) && plan.locks.scope < Scope::Layout {
@@ -209,18 +208,18 @@ impl<E: Env> KeyLocks<'_, E> {
 }
 
 /// A guard that releases its key locks when dropped.
-pub(in crate::command::db) struct HeldKeys<'d, E: Env> {
-    manager: &'d LockManager<E>,
+pub(in crate::command::db) struct HeldKeys<'d> {
+    manager: &'d LockManager,
     /// The planned locks.
     claims: Claims,
     /// Exclusive locks acquired after the planned ones.
     extra_locks: BTreeSet<LockId>,
     /// Tracks locks released by other batches since this one read the clock. Only needed for commands that may access
     /// undeclared keys.
-    listener: Option<Listener<'d, E>>,
+    listener: Option<Listener<'d>>,
 }
 
-impl<E: Env> Drop for HeldKeys<'_, E> {
+impl Drop for HeldKeys<'_> {
     fn drop(&mut self) {
         self.listener = None;
         if !self.extra_locks.is_empty() {
@@ -233,8 +232,8 @@ impl<E: Env> Drop for HeldKeys<'_, E> {
     }
 }
 
-impl<'d, E: Env> HeldKeys<'d, E> {
-    fn new(manager: &'d LockManager<E>, claims: Claims) -> Self {
+impl<'d> HeldKeys<'d> {
+    fn new(manager: &'d LockManager, claims: Claims) -> Self {
         debug_assert_eq!(claims[0].lock(), WHOLE, "each batch claims the lock of all keys first");
         debug_assert!(claims.is_sorted(), "claims are found by binary search");
         HeldKeys { manager, claims, extra_locks: BTreeSet::new(), listener: None }
@@ -357,7 +356,7 @@ pub(in crate::command::db) trait Reach {
     fn upgrade(&mut self, missing: &mut LockSet) -> bool;
 }
 
-impl<E: Env> Reach for HeldKeys<'_, E> {
+impl Reach for HeldKeys<'_> {
     fn holds(&self, key_hash: u64) -> bool {
         self.covers(Claim::new(lock_of(key_hash), true))
     }
@@ -369,7 +368,7 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
     }
 
     fn reach_all(&mut self, missing: &mut LockSet) -> bool {
-        planted!(self.manager, "cmd_listing_unlocked" => return true);
+        planted!("cmd_listing_unlocked" => return true);
         missing.raise(Scope::All);
         self.has_all() || self.try_add(WHOLE)
     }
@@ -390,13 +389,13 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
 /// front.
 ///
 /// The task must then [`redeem`](crate::command::Databases::redeem) or drop it before it waits for anything else.
-pub struct Ticket<E: Env> {
-    table: Arc<LockTable<E>>,
+pub struct Ticket {
+    table: Arc<LockTable>,
     locks: LockSet,
     request: Option<RequestId>,
 }
 
-impl<E: Env> Future for Ticket<E> {
+impl Future for Ticket {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
@@ -406,7 +405,7 @@ impl<E: Env> Future for Ticket<E> {
     }
 }
 
-impl<E: Env> Drop for Ticket<E> {
+impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(request) = self.request {
             self.table.cancel(request);
@@ -414,51 +413,43 @@ impl<E: Env> Drop for Ticket<E> {
     }
 }
 
-impl<E: Env> fmt::Debug for Ticket<E> {
+impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Ticket").field("request", &self.request).finish_non_exhaustive()
     }
 }
 
 /// Owns the key locks, the layout lock, and the watching and blocked clients.
-pub(in crate::command::db) struct LockManager<E: Env> {
-    /// Used only to look up planted bugs.
-    store: Arc<dyn Store>,
-    table: Arc<LockTable<E>>,
-    releases: Releases<E>,
-    layout: RwLock<E, State>,
+pub(in crate::command::db) struct LockManager {
+    table: Arc<LockTable>,
+    releases: Releases,
+    layout: RwLock<State>,
     /// Watching and blocked clients. Serving a blocked client may require additional locks.
-    watchers: KeyWatchers<E>,
+    watchers: KeyWatchers,
 }
 
-impl<E: Env> LockManager<E> {
+impl LockManager {
     pub(in crate::command::db) fn new(
-        store: Arc<dyn Store>,
-        table: LockTable<E>,
-        releases: Releases<E>,
-        layout: RwLock<E, State>,
-        watchers: KeyWatchers<E>,
-    ) -> LockManager<E> {
-        LockManager { store, table: Arc::new(table), releases, layout, watchers }
-    }
-
-    #[inline(always)]
-    fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && self.store.planted(name)
+        table: LockTable,
+        releases: Releases,
+        layout: RwLock<State>,
+        watchers: KeyWatchers,
+    ) -> LockManager {
+        LockManager { table: Arc::new(table), releases, layout, watchers }
     }
 
     #[inline]
-    pub(in crate::command::db) fn watchers(&self) -> &KeyWatchers<E> {
+    pub(in crate::command::db) fn watchers(&self) -> &KeyWatchers {
         &self.watchers
     }
 
     /// Acquires only the layout lock, in shared mode. While it is held, no database changes its epoch or is reopened.
-    pub(in crate::command::db) fn layout(&self) -> RwLockReadGuard<'_, E::RawRwLock, State> {
+    pub(in crate::command::db) fn layout(&self) -> RwLockReadGuard<'_, State> {
         self.layout.read()
     }
 
     /// Like [`layout`](Self::layout), but returns `None` instead of waiting.
-    pub(in crate::command::db) fn try_layout(&self) -> Option<RwLockReadGuard<'_, E::RawRwLock, State>> {
+    pub(in crate::command::db) fn try_layout(&self) -> Option<RwLockReadGuard<'_, State>> {
         self.layout.try_read()
     }
 
@@ -473,7 +464,7 @@ impl<E: Env> LockManager<E> {
     }
 
     /// Acquires `plan`'s locks if they are all available and have no waiters.
-    pub(in crate::command::db) fn try_hold(&self, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
+    pub(in crate::command::db) fn try_hold(&self, plan: &mut Plan) -> Option<KeyLocks<'_>> {
         let claims = plan.locks.claims(&self.table);
         if !self.table.try_acquire(&claims) {
             return None;
@@ -486,7 +477,7 @@ impl<E: Env> LockManager<E> {
         &self,
         plan: &mut Plan,
         keeps_waiting: &mut dyn FnMut() -> bool,
-    ) -> Option<KeyLocks<'_, E>> {
+    ) -> Option<KeyLocks<'_>> {
         loop {
             let claims = plan.locks.claims(&self.table);
             let is_acquired = self.table.try_acquire(&claims) || self.table.acquire(&claims, keeps_waiting);
@@ -501,26 +492,26 @@ impl<E: Env> LockManager<E> {
     }
 
     /// Blocks until `plan`'s locks are acquired.
-    pub(in crate::command::db) fn lock(&self, plan: &mut Plan) -> KeyLocks<'_, E> {
+    pub(in crate::command::db) fn lock(&self, plan: &mut Plan) -> KeyLocks<'_> {
         self.hold_while(plan, &mut || true).expect("the wait cannot be cancelled")
     }
 
     /// Blocks until all keys and the layout are locked exclusively.
-    pub(in crate::command::db) fn lock_exclusive(&self) -> KeyLocks<'_, E> {
+    pub(in crate::command::db) fn lock_exclusive(&self) -> KeyLocks<'_> {
         let mut plan = Plan::new();
         plan.locks.raise(Scope::Layout);
         self.lock(&mut plan)
     }
 
     /// Returns a ticket for `plan`'s locks and clears the plan.
-    pub(in crate::command::db) fn ticket(&self, plan: &mut Plan) -> Ticket<E> {
+    pub(in crate::command::db) fn ticket(&self, plan: &mut Plan) -> Ticket {
         let locks = std::mem::take(&mut plan.locks);
         plan.clear();
         Ticket { table: self.table.clone(), locks, request: None }
     }
 
     /// Like [`try_hold`](Self::try_hold), but uses the locks granted to `ticket`.
-    pub(in crate::command::db) fn redeem(&self, mut ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'_, E>> {
+    pub(in crate::command::db) fn redeem(&self, mut ticket: Ticket, plan: &mut Plan) -> Option<KeyLocks<'_>> {
         // The task rebuilt its plan after waiting, so restore the locks that earlier attempts added.
         plan.locks.raise(ticket.locks.scope);
         plan.locks.attempts = ticket.locks.attempts;
@@ -530,7 +521,7 @@ impl<E: Env> LockManager<E> {
 
         // A ticket from another lock table cannot be redeemed here, and is cancelled when dropped.
         let is_valid = Arc::ptr_eq(&ticket.table, &self.table);
-        planted!(self, "cmd_lock_jumps_queue" => let is_valid = false);
+        planted!("cmd_lock_jumps_queue" => let is_valid = false);
         let request = if is_valid { ticket.request.take() } else { None };
         let granted = request.and_then(|request| self.table.pick_up(request));
         drop(ticket);
@@ -549,7 +540,7 @@ impl<E: Env> LockManager<E> {
     /// Acquires the layout lock and the locks needed to serve blocked clients. On contention, adds the missing key to
     /// `locks` for the next attempt.
     #[inline]
-    fn finish_locking<'d>(&'d self, mut keys: HeldKeys<'d, E>, locks: &mut LockSet) -> Option<KeyLocks<'d, E>> {
+    fn finish_locking<'d>(&'d self, mut keys: HeldKeys<'d>, locks: &mut LockSet) -> Option<KeyLocks<'d>> {
         if !keys.try_add_targets(&mut locks.written) {
             return None;
         }
@@ -564,7 +555,7 @@ impl<E: Env> LockManager<E> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Sets the timestamp for subsequent commands. `now_us` returns Unix time in microseconds. If `may_reach` is set,
     /// the commands may access undeclared keys.
     #[inline]

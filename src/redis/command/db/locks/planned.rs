@@ -13,7 +13,6 @@ use crate::command::db::batch::ctx::epoch_of;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
 use crate::command::db::{Batch, ElementIndex, records};
 use aidb_engine::base::coding::get_u64;
-use aidb_engine::env::Env;
 use std::ops::Range;
 
 /// Prefetching does not pay off below `KEYS_MIN` keys. Above `KEYS_MAX`, they evict each other from the CPU cache.
@@ -122,7 +121,7 @@ pub(in crate::command) struct InPlaceElements<'c> {
     pub(in crate::command) len: u64,
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Locates `key`'s elements for prefetching, unless it has none or they are on disk.
     pub(in crate::command) fn elements_in_place(&mut self, db: usize, key: &[u8]) -> Option<InPlaceElements<'_>> {
         let databases = self.databases;

@@ -13,7 +13,7 @@
 use super::lock_table::{Claim, LockId};
 use crate::command::model::slot::SLOTS;
 use aidb_engine::base::hash::Set;
-use aidb_engine::env::{Env, Mutex};
+use aidb_env::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -23,28 +23,28 @@ const LOCKS_MIN: usize = 1 << 15;
 const IDLE_CAPACITY: usize = 1024;
 
 /// A bounded list of the locks released while scripts are running.
-pub(in crate::command::db) struct Releases<E: Env> {
+pub(in crate::command::db) struct Releases {
     listeners: AtomicUsize,
     /// Total number of releases recorded so far. Only modified while `latest` is locked.
     end: AtomicU64,
     /// The most recently released locks, oldest first.
-    latest: Mutex<E, VecDeque<LockId>>,
+    latest: Mutex<VecDeque<LockId>>,
     locks_max: usize,
 }
 
-impl<E: Env> Releases<E> {
+impl Releases {
     /// Creates a list sized for `slots` hash slots.
-    pub(in crate::command::db) fn new(slots: usize) -> Releases<E> {
+    pub(in crate::command::db) fn new(slots: usize) -> Releases {
         Releases {
             listeners: AtomicUsize::new(0),
             end: AtomicU64::new(0),
-            latest: Mutex::<E, _>::default(),
+            latest: Mutex::default(),
             locks_max: (LOCKS_MAX / usize::from(SLOTS) * slots).max(LOCKS_MIN),
         }
     }
 
     /// Starts listening for releases. Must be called before reading the clock.
-    pub(super) fn listen(&self) -> Listener<'_, E> {
+    pub(super) fn listen(&self) -> Listener<'_> {
         self.listeners.fetch_add(1, Ordering::SeqCst);
         Listener { releases: self, next: self.end.load(Ordering::SeqCst), used: Set::default(), has_lagged: false }
     }
@@ -65,8 +65,8 @@ impl<E: Env> Releases<E> {
 }
 
 /// The locks that other batches have released since the listener was created.
-pub(super) struct Listener<'r, E: Env> {
-    releases: &'r Releases<E>,
+pub(super) struct Listener<'r> {
+    releases: &'r Releases,
     /// The sequence number of the first release not yet added to `used`.
     next: u64,
     used: Set<LockId>,
@@ -74,7 +74,7 @@ pub(super) struct Listener<'r, E: Env> {
     has_lagged: bool,
 }
 
-impl<E: Env> Listener<'_, E> {
+impl Listener<'_> {
     /// Returns whether no other batch has released `lock`, which the caller holds.
     pub(super) fn is_unused(&mut self, lock: LockId) -> bool {
         if self.releases.end.load(Ordering::SeqCst) > self.next && !self.has_lagged {
@@ -98,7 +98,7 @@ impl<E: Env> Listener<'_, E> {
     }
 }
 
-impl<E: Env> Drop for Listener<'_, E> {
+impl Drop for Listener<'_> {
     fn drop(&mut self) {
         let Releases { listeners, end, latest, .. } = self.releases;
         let is_last = listeners.fetch_sub(1, Ordering::SeqCst) == 1;
@@ -119,11 +119,10 @@ impl<E: Env> Drop for Listener<'_, E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_engine::env::StdEnv;
 
     #[test]
     fn a_listener_knows_exactly_the_later_releases() {
-        let releases = Releases::<StdEnv>::new(1);
+        let releases = Releases::new(1);
         let mut first = releases.listen();
         releases.note(&[Claim::exclusive(1)]);
         let mut second = releases.listen();
@@ -138,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_lagging_listener_treats_every_lock_as_used() {
-        let releases = Releases::<StdEnv>::new(1);
+        let releases = Releases::new(1);
         let mut listener = releases.listen();
         releases.note(&[Claim::exclusive(1)]);
         releases.note(&vec![Claim::exclusive(2); LOCKS_MIN]);

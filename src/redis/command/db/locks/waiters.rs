@@ -5,7 +5,6 @@
 //! clients are served in arrival order.
 
 use super::blocked::BlockedClient;
-use aidb_engine::env::Env;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -29,21 +28,16 @@ pub(super) struct WaiterPlace {
 }
 
 /// The clients blocked on one key, ordered by line and then by arrival.
-pub(super) struct Waiters<E: Env> {
-    by_place: BTreeMap<WaiterPlace, Arc<BlockedClient<E>>>,
+#[derive(Default)]
+pub(super) struct Waiters {
+    by_place: BTreeMap<WaiterPlace, Arc<BlockedClient>>,
     /// The number of clients that are unblocked if their command fails.
     failing: usize,
     /// The clients' destination key hashes, with reference counts.
     targets: BTreeMap<u64, usize>,
 }
 
-impl<E: Env> Default for Waiters<E> {
-    fn default() -> Self {
-        Waiters { by_place: BTreeMap::new(), failing: 0, targets: BTreeMap::new() }
-    }
-}
-
-impl<E: Env> Waiters<E> {
+impl Waiters {
     pub(super) fn is_empty(&self) -> bool {
         self.by_place.is_empty()
     }
@@ -57,7 +51,7 @@ impl<E: Env> Waiters<E> {
     }
 
     /// Adds a client. Duplicates are ignored, because a request may list the same key twice.
-    pub(super) fn add(&mut self, waiter: &Arc<BlockedClient<E>>) {
+    pub(super) fn add(&mut self, waiter: &Arc<BlockedClient>) {
         let was_queued = self.by_place.insert(waiter.place, waiter.clone()).is_some();
         if was_queued {
             return;
@@ -70,7 +64,7 @@ impl<E: Env> Waiters<E> {
     }
 
     /// Removes a client if it is queued.
-    pub(super) fn remove(&mut self, waiter: &BlockedClient<E>) {
+    pub(super) fn remove(&mut self, waiter: &BlockedClient) {
         let was_queued = self.by_place.remove(&waiter.place).is_some();
         if !was_queued {
             return;
@@ -87,7 +81,7 @@ impl<E: Env> Waiters<E> {
     }
 
     /// Iterates over the client at the head of each line.
-    pub(super) fn heads(&self) -> impl Iterator<Item = &Arc<BlockedClient<E>>> {
+    pub(super) fn heads(&self) -> impl Iterator<Item = &Arc<BlockedClient>> {
         let first = self.by_place.values().next();
         std::iter::successors(first, |head| {
             let end_of_line = WaiterPlace { number: u64::MAX, ..head.place };
@@ -96,11 +90,11 @@ impl<E: Env> Waiters<E> {
     }
 
     /// Returns the next client after `place` in the same line.
-    pub(super) fn next_in_line(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
+    pub(super) fn next_in_line(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient>> {
         self.after(place).filter(|next| next.place.line == place.line)
     }
 
-    fn after(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient<E>>> {
+    fn after(&self, place: WaiterPlace) -> Option<&Arc<BlockedClient>> {
         self.by_place.range((Excluded(place), Unbounded)).next().map(|(_, waiter)| waiter)
     }
 }

@@ -16,8 +16,8 @@ use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::Observed;
 use crate::command::db::{Class, Common};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Condvar, Env, EnvCondvar, Mutex};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -60,14 +60,14 @@ struct KeyWatch {
 }
 
 /// The clients that watch one key, or are blocked on it.
-struct KeyClients<E: Env> {
+struct KeyClients {
     db: usize,
     key: Vec<u8>,
     watches: Vec<KeyWatch>,
-    waiters: Waiters<E>,
+    waiters: Waiters,
 }
 
-impl<E: Env> KeyClients<E> {
+impl KeyClients {
     fn is(&self, db: usize, key: &[u8]) -> bool {
         self.db == db && self.key == key
     }
@@ -78,15 +78,15 @@ impl<E: Env> KeyClients<E> {
     }
 }
 
-struct Shard<E: Env> {
-    by_lock: Mutex<E, BTreeMap<LockId, Vec<KeyClients<E>>>>,
+struct Shard {
+    by_lock: Mutex<BTreeMap<LockId, Vec<KeyClients>>>,
     /// The number of keys in this shard.
     len: AtomicUsize,
 }
 
 /// A sharded index of the keys that clients watch or are blocked on.
-pub(in crate::command::db) struct KeyWatchers<E: Env> {
-    shards: Vec<Shard<E>>,
+pub(in crate::command::db) struct KeyWatchers {
+    shards: Vec<Shard>,
     len: AtomicUsize,
     /// The arrival number for the next blocked client.
     arrivals: AtomicU64,
@@ -94,9 +94,9 @@ pub(in crate::command::db) struct KeyWatchers<E: Env> {
     common: Arc<Common>,
 }
 
-impl<E: Env> KeyWatchers<E> {
-    pub(in crate::command::db) fn new(common: Arc<Common>) -> KeyWatchers<E> {
-        let shard = |_| Shard { by_lock: Mutex::<E, _>::default(), len: AtomicUsize::new(0) };
+impl KeyWatchers {
+    pub(in crate::command::db) fn new(common: Arc<Common>) -> KeyWatchers {
+        let shard = |_| Shard { by_lock: Mutex::default(), len: AtomicUsize::new(0) };
         let shards = (0..SHARDS).map(shard).collect();
         KeyWatchers { shards, len: AtomicUsize::new(0), arrivals: AtomicU64::new(0), common }
     }
@@ -112,7 +112,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Calls `visit` with a key's blocked clients. Does nothing if the key has no watches or waiters.
-    pub(super) fn visit_waiters(&self, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
+    pub(super) fn visit_waiters(&self, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters)) {
         self.visit(lock_of_key(key), &mut |clients| {
             if clients.is(db, key) {
                 visit(&clients.waiters);
@@ -121,7 +121,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Calls `change` with mutable access to a key's blocked clients.
-    pub(super) fn change_waiters(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Waiters<E>)) {
+    pub(super) fn change_waiters(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Waiters)) {
         self.change(db, key, &mut |clients| change(&mut clients.waiters));
     }
 
@@ -178,12 +178,12 @@ impl<E: Env> KeyWatchers<E> {
         keys
     }
 
-    fn shard(&self, lock: LockId) -> &Shard<E> {
+    fn shard(&self, lock: LockId) -> &Shard {
         &self.shards[lock as usize % SHARDS]
     }
 
     /// Visits the keys covered by `lock`, which the caller must hold.
-    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&KeyClients<E>)) {
+    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&KeyClients)) {
         let shard = self.shard(lock);
         if shard.len.load(Ordering::Acquire) == 0 {
             return;
@@ -197,7 +197,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Visits the keys in database `db`. The caller must have locked all keys.
-    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&KeyClients<E>)) {
+    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&KeyClients)) {
         for shard in &self.shards {
             if shard.len.load(Ordering::Acquire) == 0 {
                 continue;
@@ -213,7 +213,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Modifies a key's watches and waiters, creating or removing its entry and updating the counters as needed.
-    fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut KeyClients<E>)) {
+    fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut KeyClients)) {
         let lock = lock_of_key(key);
         let shard = self.shard(lock);
         let mut by_lock = shard.by_lock.lock();
@@ -256,7 +256,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Like [`Databases::watch`](crate::command::Databases::watch), for a planned key. Watching must not delete an
     /// expired key, so the caller drops the batch.
     pub fn watch(&mut self, db: usize, key: &[u8], watch: &Arc<WatchFlag>) -> Result<WatchedKey> {
@@ -278,7 +278,7 @@ impl<E: Env> Batch<'_, E> {
     pub fn unchanged(&self, keys: &[WatchedKey], watch: &WatchFlag) -> bool {
         let now_ms = self.context.now_ms;
         let has_expired = keys.iter().any(|key| key.expiry.is_some_and(|expiry| expiry <= now_ms));
-        planted!(self.databases, "cmd_watch_ignores_expiry" => let has_expired = false);
+        planted!("cmd_watch_ignores_expiry" => let has_expired = false);
 
         let is_changed = has_expired || watch.is_raised();
         if is_changed {
@@ -297,7 +297,7 @@ impl<E: Env> Batch<'_, E> {
         drop(self);
 
         // A batch has no `Env` to sleep with, so time out on a condition variable that is never notified.
-        Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
+        Condvar::default().wait_for(&mut Mutex::new(()).lock(), Duration::from_millis(1));
         for (db, key, expired) in &keys {
             databases.locks.watchers().raise(*db, key, *expired);
         }

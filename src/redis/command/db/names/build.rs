@@ -13,14 +13,14 @@ use crate::command::db::{Databases, Plan, damaged};
 use crate::command::model::format::{POSITION_END, RECORD_PREFIX_BYTES, key_hash, parse_record_key};
 use crate::command::store::Store;
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::hooks;
 
 /// Limits on one step, during which writes to its keys wait.
 const STEP_KEYS_MAX: u64 = 256;
 const STEP_BYTES_MAX: usize = 64 << 10;
 
-impl<E: Env> Databases<E> {
+impl Databases {
     pub fn name_index_state(&self) -> NameIndexState {
         self.names.state()
     }
@@ -127,7 +127,7 @@ impl<E: Env> Databases<E> {
 /// Lists the records of the step that starts at `from`, and returns where the next one starts.
 fn list_step(store: &dyn Store, from: BuildPoint) -> Result<(RecordKeys, BuildPoint)> {
     let epoch = from.epoch;
-    let keys_max = store.limit("cmd.name_step_keys", STEP_KEYS_MAX);
+    let keys_max = hooks::limit("cmd.name_step_keys", STEP_KEYS_MAX);
     let mut end = scan_end(store, epoch, from.position..POSITION_END, keys_max as i64).map_err(Failure::into_error)?;
 
     let (low, high) = record_range(epoch, &(from.position..end.unwrap_or(POSITION_END)));

@@ -21,6 +21,7 @@ use crate::command::model::glob;
 use crate::command::store::{Store, Walk};
 use aidb_engine::base::Result;
 use aidb_engine::base::memory_pool::{MemoryPool, Reservation};
+use aidb_env::hooks;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -227,7 +228,7 @@ impl<'c> PrefixLookup<'_, 'c> {
         let mut names_max = u64::MAX;
         let mut end = None;
         if let Some(count) = self.query.count {
-            names_max = store.limit("cmd.scan_names", count.clamp(COUNT_MIN, COUNT_MAX) * NAMES_EACH);
+            names_max = hooks::limit("cmd.scan_names", count.clamp(COUNT_MIN, COUNT_MAX) * NAMES_EACH);
             let last_tombstone = store.horizon(from, &self.high, names_max as usize + 1, 2 * names_max as usize)?;
             end = last_tombstone.map(|raw| [&raw[..], &[0]].concat());
         }

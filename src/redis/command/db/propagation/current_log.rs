@@ -8,21 +8,21 @@ use crate::command::db::locks::locking::{Access, KeyLocks};
 use crate::persistence::append_only::CommandLog;
 use crate::psync::{Annotation, StreamPosition};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, RwLock};
-use aidb_engine::planted;
+use aidb_env::RwLock;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Holds the active command log, if any.
-pub(in crate::command::db) struct CurrentLog<E: Env> {
-    log: RwLock<E, Option<Arc<CommandLog<E>>>>,
+pub(in crate::command::db) struct CurrentLog {
+    log: RwLock<Option<Arc<CommandLog>>>,
     /// Mirrors `log.is_some()`, so that batches can skip the lock when logging is off.
     is_on: AtomicBool,
 }
 
-impl<E: Env> CurrentLog<E> {
-    pub(super) fn none() -> CurrentLog<E> {
-        CurrentLog { log: RwLock::<E, _>::new(None), is_on: AtomicBool::new(false) }
+impl CurrentLog {
+    pub(super) fn none() -> CurrentLog {
+        CurrentLog { log: RwLock::new(None), is_on: AtomicBool::new(false) }
     }
 
     #[inline]
@@ -31,15 +31,15 @@ impl<E: Env> CurrentLog<E> {
     }
 
     /// Returns the log, if there is one.
-    pub(in crate::command::db) fn get(&self) -> Option<Arc<CommandLog<E>>> {
+    pub(in crate::command::db) fn get(&self) -> Option<Arc<CommandLog>> {
         if self.is_on() { self.log.read().clone() } else { None }
     }
 
     /// Replaces the log. The databases must be locked exclusively.
     pub(in crate::command::db) fn change<R>(
         &self,
-        exclusive_lock: &KeyLocks<'_, E>,
-        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R,
+        exclusive_lock: &KeyLocks<'_>,
+        change: impl FnOnce(&mut Option<Arc<CommandLog>>) -> R,
     ) -> R {
         assert!(matches!(exclusive_lock.access, Access::Exclusive(_)), "the log is replaced only while no batch runs");
         let mut log = self.log.write();
@@ -59,7 +59,7 @@ impl<E: Env> CurrentLog<E> {
         }
 
         let Some(log) = &*self.log.read() else { return Ok(()) };
-        planted!(log, "repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
+        planted!("repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
         match position {
             None => log.append(logged.entries()),
             Some(position) if logged.is_empty() => log.append_annotations(|out| Annotation::Reached(position).put(out)),
@@ -84,7 +84,7 @@ impl<E: Env> CurrentLog<E> {
 }
 
 /// Queues annotations to be prepended to the next append to `log`.
-pub(super) fn defer_annotations<E: Env>(log: &CommandLog<E>, annotations: impl IntoIterator<Item = Annotation>) {
+pub(super) fn defer_annotations(log: &CommandLog, annotations: impl IntoIterator<Item = Annotation>) {
     log.defer_annotations(|out| {
         for annotation in annotations {
             annotation.put(out);

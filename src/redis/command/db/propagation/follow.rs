@@ -36,9 +36,9 @@ use crate::command::registry::Spec;
 use crate::psync::StreamPosition;
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::Env;
+use aidb_env::planted;
 use std::any::Any;
 use std::ops::Range;
 use std::path::Path;
@@ -64,7 +64,7 @@ pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
 /// there is no way to make room.
 pub(crate) type AwaitMemory = Box<dyn Fn(&Arc<RequestMemory>, usize) -> Option<Box<dyn Any>> + Send + Sync>;
 
-impl<E: Env> Databases<E> {
+impl Databases {
     /// Sets how a replicated batch waits for memory, and how many `copies` of its changes the store needs. Only the
     /// first call has an effect.
     pub fn set_await_memory(&self, wait: AwaitMemory, copies: usize) {
@@ -112,9 +112,9 @@ enum BatchRun {
 }
 
 /// Applies a master's commands atomically with their replication position.
-pub struct Follower<'d, E: Env> {
-    env: E,
-    databases: &'d Databases<E>,
+pub struct Follower<'d> {
+    env: Env,
+    databases: &'d Databases,
     find: FindCommand,
     term: u64,
     /// The database that the stream has selected.
@@ -135,10 +135,10 @@ pub struct Follower<'d, E: Env> {
     commands_max: usize,
 }
 
-impl<'d, E: Env> Follower<'d, E> {
+impl<'d> Follower<'d> {
     /// Creates a follower that applies commands to `databases` during `term`, starting with `database` selected. `find`
     /// looks up command handlers, for example [`find_command`](crate::command::find_command).
-    pub fn new(env: E, databases: &'d Databases<E>, term: u64, database: u32, find: FindCommand) -> Follower<'d, E> {
+    pub fn new(env: Env, databases: &'d Databases, term: u64, database: u32, find: FindCommand) -> Follower<'d> {
         // Replies are discarded, so large ones need not be encoded.
         let mut replies = Encoder::new(Protocol::Resp2);
         replies.allow_deferring();
@@ -168,13 +168,13 @@ impl<'d, E: Env> Follower<'d, E> {
         if !self.databases.stream().is_on() {
             return;
         }
-        planted!(self.env, "repl_reframed" => return self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)));
+        planted!("repl_reframed" => return self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)));
         self.relayed.extend_from_slice(bytes);
     }
 
     /// Returns whether a batch may end here: the stream is not within a transaction.
     pub fn may_commit(&self) -> bool {
-        planted!(self.env, "repl_place_in_multi" => return true);
+        planted!("repl_place_in_multi" => return true);
         !self.is_in_transaction
     }
 
@@ -422,12 +422,7 @@ impl<'d, E: Env> Follower<'d, E> {
 ///
 /// # Errors
 /// The store failed during a command. This does not indicate divergence, so the batch must be retried.
-fn run_all<E: Env>(
-    batch: &mut Batch<'_, E>,
-    requests: &[Request],
-    args: &[&[u8]],
-    replies: &mut Encoder,
-) -> Result<BatchRun> {
+fn run_all(batch: &mut Batch<'_>, requests: &[Request], args: &[&[u8]], replies: &mut Encoder) -> Result<BatchRun> {
     // The number of changes that blocked clients have been offered.
     let mut offered = batch.changes();
     for request in requests {
@@ -449,7 +444,7 @@ fn run_all<E: Env>(
 
         if request.transaction_continues {
             batch.databases.reached("cmd.master_transaction_continues");
-            planted!(batch.databases, "repl_serves_in_multi" => batch.serve(offered));
+            planted!("repl_serves_in_multi" => batch.serve(offered));
         } else {
             batch.serve(offered);
             offered = batch.changes();
@@ -472,7 +467,7 @@ pub(in crate::command) fn selected_database(args: &[&[u8]], count: usize) -> Res
     Err(format!("database {wanted} is selected, but only {count} exist; increase the `databases` setting"))
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Marks this as a replicated batch that advances the data to `position`.
     fn follow(&mut self, position: StreamPosition) {
         self.stream_position = Some(position);

@@ -20,17 +20,17 @@ use crate::command::store::Store;
 use crate::psync::position::{ORDER_KEY, encode_order};
 use crate::psync::{History, ReplicationId};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, Mutex, MutexGuard};
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Replica state: whether there is a master, and the current term.
-pub(in crate::command::db) struct Following<E: Env> {
+pub(in crate::command::db) struct Following {
     store: Arc<dyn Store>,
     has_master: AtomicBool,
     /// Incremented whenever the master or the replication link changes. Its mutex is the term lock.
-    master_changes: Mutex<E, u64>,
+    master_changes: Mutex<u64>,
     /// How many times the databases have been reopened, which is added to the term. Only modified under the exclusive
     /// lock.
     openings: AtomicU64,
@@ -39,12 +39,12 @@ pub(in crate::command::db) struct Following<E: Env> {
 }
 
 /// A guard for the term lock. The master cannot change while it is held.
-pub(in crate::command::db) struct TermLock<'f, E: Env> {
-    following: &'f Following<E>,
-    master_changes: MutexGuard<'f, E, u64>,
+pub(in crate::command::db) struct TermLock<'f> {
+    following: &'f Following,
+    master_changes: MutexGuard<'f, u64>,
 }
 
-impl<E: Env> TermLock<'_, E> {
+impl TermLock<'_> {
     /// Returns the current term.
     pub(super) fn term(&self) -> u64 {
         *self.master_changes + self.following.openings()
@@ -55,12 +55,12 @@ impl<E: Env> TermLock<'_, E> {
     }
 }
 
-impl<E: Env> Following<E> {
-    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Following<E> {
+impl Following {
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Following {
         Following {
             store,
             has_master: AtomicBool::new(false),
-            master_changes: Mutex::<E, _>::new(0),
+            master_changes: Mutex::new(0),
             openings: AtomicU64::new(0),
             library_changes: AtomicU64::new(0),
         }
@@ -86,7 +86,7 @@ impl<E: Env> Following<E> {
         self.library_changes.fetch_add(1, Ordering::Release);
     }
 
-    pub(in crate::command::db) fn lock_term(&self) -> TermLock<'_, E> {
+    pub(in crate::command::db) fn lock_term(&self) -> TermLock<'_> {
         TermLock { following: self, master_changes: self.master_changes.lock() }
     }
 
@@ -109,7 +109,7 @@ impl<E: Env> Following<E> {
     /// `id`.
     pub(in crate::command::db) fn follow(
         &self,
-        propagator: &Propagator<E>,
+        propagator: &Propagator,
         master: Option<(String, u16)>,
         id: ReplicationId,
     ) -> Result<u64> {
@@ -144,7 +144,7 @@ impl<E: Env> Following<E> {
     /// `None` if `term` has ended or the group has applied a later directive.
     pub(in crate::command::db) fn obey(
         &self,
-        locks: &LockManager<E>,
+        locks: &LockManager,
         term: u64,
         number: u64,
         master: Option<&(String, u16)>,
@@ -189,7 +189,7 @@ impl<E: Env> Following<E> {
     /// Uses up a cluster group's consent, and stores the master's `cluster` ID if there is one. Does nothing if `term` has ended.
     pub(in crate::command::db) fn note_followed(
         &self,
-        locks: &LockManager<E>,
+        locks: &LockManager,
         term: u64,
         cluster: Option<u64>,
     ) -> Result<()> {
@@ -212,8 +212,8 @@ impl<E: Env> Following<E> {
     /// Stores a new replication history. Does nothing if `term` has ended.
     pub(in crate::command::db) fn set_history(
         &self,
-        locks: &LockManager<E>,
-        propagator: &Propagator<E>,
+        locks: &LockManager,
+        propagator: &Propagator,
         term: u64,
         history: &History,
     ) -> Result<()> {

@@ -23,15 +23,14 @@ use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, 
 use crate::command::model::eviction::Uses;
 use crate::psync::{Annotation, History, ReplicationId, StreamPosition};
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Databases that are being loaded, invisible until they replace the current ones.
-pub struct Loading<'d, E: Env> {
-    databases: &'d Databases<E>,
+pub struct Loading<'d> {
+    databases: &'d Databases,
     state: State,
     work: BatchOverlay,
     /// Function libraries by name.
@@ -54,9 +53,9 @@ pub struct Loading<'d, E: Env> {
     finished: bool,
 }
 
-impl<'d, E: Env> Loading<'d, E> {
+impl<'d> Loading<'d> {
     /// Starts loading a replacement for every database.
-    pub(in crate::command::db) fn begin(databases: &'d Databases<E>, context: Context) -> Result<Loading<'d, E>> {
+    pub(in crate::command::db) fn begin(databases: &'d Databases, context: Context) -> Result<Loading<'d>> {
         databases.begin_uses(context.now_ms);
 
         let mut exclusive_lock = databases.locks.lock_exclusive();
@@ -138,11 +137,6 @@ impl<'d, E: Env> Loading<'d, E> {
         self.opening > 0
     }
 
-    /// Returns whether a planted bug is enabled.
-    pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
-        self.databases.planted(name)
-    }
-
     /// Loads expired keys and fields from now on instead of skipping them.
     pub fn keep_expired(&mut self) {
         self.context.now_ms = 0;
@@ -208,7 +202,7 @@ impl<'d, E: Env> Loading<'d, E> {
         // Loading skips expired keys, so log their deletion to keep the command log consistent.
         let log = databases.propagator.log();
         let is_logged = log.get().is_some();
-        planted!(databases, "cmdlog_load_unlogged" => let is_logged = false);
+        planted!("cmdlog_load_unlogged" => let is_logged = false);
         if is_logged {
             batch.remove_all_due()?;
         }
@@ -218,7 +212,7 @@ impl<'d, E: Env> Loading<'d, E> {
 
         // The loaded keys have no entries in the name index yet.
         let rebuilds_names = databases.names.is_maintained();
-        planted!(databases, "cmd_load_keeps_name_index" => let rebuilds_names = false);
+        planted!("cmd_load_keeps_name_index" => let rebuilds_names = false);
         if rebuilds_names {
             names::put_progress(&mut batch.plan.work.writes, BuildPoint::START);
         }
@@ -246,8 +240,8 @@ impl<'d, E: Env> Loading<'d, E> {
         let is_annotated = history.is_some() || is_replica;
         let is_full_resync = history.is_some() && is_replica;
         let invalidates_log = self.may_change_data || is_full_resync;
-        planted!(databases, "repl_log_outlives_copy" => let is_annotated = false);
-        planted!(databases, "repl_log_outlives_copy" => let invalidates_log = self.may_change_data);
+        planted!("repl_log_outlives_copy" => let is_annotated = false);
+        planted!("repl_log_outlives_copy" => let invalidates_log = self.may_change_data);
 
         databases.observe(|| Observed::Replacing { may_differ: self.may_change_data || is_replica });
         let committed = batch.commit_and_notify(|_| {
@@ -280,7 +274,7 @@ impl<'d, E: Env> Loading<'d, E> {
     }
 }
 
-impl<E: Env> Drop for Loading<'_, E> {
+impl Drop for Loading<'_> {
     fn drop(&mut self) {
         self.work.in_place.undo_to(self.databases.element_trees(), 0);
         if !self.finished {

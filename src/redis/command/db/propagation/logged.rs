@@ -21,7 +21,6 @@ use crate::command::db::{Batch, Ctx};
 use crate::persistence::append_only::LoggedCommand;
 use crate::persistence::append_only::format::put_command;
 use crate::psync::{ReplicationId, StreamCommand, StreamPosition};
-use aidb_engine::env::Env;
 use std::ops::Range;
 
 #[derive(Debug)]
@@ -190,7 +189,7 @@ impl CommandLog<'_, '_> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Allows writes by commands replayed from a log or a master. They were admitted when they first ran, so no limit
     /// of this server applies.
     pub(in crate::command) fn admit_logged(&mut self) {

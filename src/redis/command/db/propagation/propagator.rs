@@ -29,9 +29,8 @@ use crate::persistence::append_only::format::put_command;
 use crate::psync::position::{CLUSTER_POSITION_KEY, POSITION_KEY};
 use crate::psync::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -39,17 +38,17 @@ use std::sync::{Arc, OnceLock};
 const FIRST_OFFSET: u64 = 1;
 
 /// Orders writes across the store, the command log and the replication stream.
-pub(in crate::command::db) struct Propagator<E: Env> {
+pub(in crate::command::db) struct Propagator {
     store: Arc<dyn Store>,
     /// The replication stream. It is only started or stopped while no batch is running.
-    stream: Arc<Stream<E>>,
-    log: CurrentLog<E>,
+    stream: Arc<Stream>,
+    log: CurrentLog,
     /// Set if the store belongs to a single-group cluster.
     pub(in crate::command::db) cluster: OnceLock<ClusterStream>,
 }
 
 /// A snapshot of the data for a replica; see [`Databases::copy_for_replica`].
-pub struct ReplicaCopy<E: Env> {
+pub struct ReplicaCopy {
     /// The snapshot.
     pub moment: DatabaseSnapshot,
     /// The replication history at the snapshot.
@@ -57,18 +56,18 @@ pub struct ReplicaCopy<E: Env> {
     /// The snapshot's replication position.
     pub position: StreamPosition,
     /// Reads the stream from the snapshot's position onward.
-    pub reader: Reader<E>,
+    pub reader: Reader,
 }
 
 /// A stream that is suspended while all data is replaced.
 #[must_use = "replication stays suspended until `end` is called"]
-pub(in crate::command::db) struct SuspendedStream<'p, E: Env> {
-    propagator: &'p Propagator<E>,
+pub(in crate::command::db) struct SuspendedStream<'p> {
+    propagator: &'p Propagator,
     /// The stream's state, if it was active. Holding the turn blocks all other writes.
-    state: Option<(Turn<'p, E>, History, StreamPosition)>,
+    state: Option<(Turn<'p>, History, StreamPosition)>,
 }
 
-impl<E: Env> SuspendedStream<'_, E> {
+impl SuspendedStream<'_> {
     /// Returns whether the stream was active when it was suspended.
     pub(in crate::command::db) fn was_on(&self) -> bool {
         self.state.is_some()
@@ -83,26 +82,20 @@ impl<E: Env> SuspendedStream<'_, E> {
     }
 }
 
-impl<E: Env> Propagator<E> {
+impl Propagator {
     /// Creates a propagator with no active stream or log.
-    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator<E> {
-        let bug_source = store.clone();
-        let stream = Arc::new(Stream::new(move |name| bug_source.planted(name)));
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator {
+        let stream = Arc::new(Stream::default());
         Propagator { store, stream, log: CurrentLog::none(), cluster: OnceLock::new() }
     }
 
-    #[inline(always)]
-    fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && self.store.planted(name)
-    }
-
     #[inline]
-    pub(in crate::command::db) fn stream(&self) -> &Arc<Stream<E>> {
+    pub(in crate::command::db) fn stream(&self) -> &Arc<Stream> {
         &self.stream
     }
 
     #[inline]
-    pub(in crate::command::db) fn log(&self) -> &CurrentLog<E> {
+    pub(in crate::command::db) fn log(&self) -> &CurrentLog {
         &self.log
     }
 
@@ -119,13 +112,13 @@ impl<E: Env> Propagator<E> {
 
     /// Ends a batch with the `position` after the append of `turn`. A cluster relays nothing, so an active stream is
     /// its own.
-    fn put_position(&self, turn: &Turn<'_, E>, writes: &mut WriteBatch, position: StreamPosition) {
+    fn put_position(&self, turn: &Turn<'_>, writes: &mut WriteBatch, position: StreamPosition) {
         if self.cluster.get().is_none() || !self.stream.is_on() {
             writes.put(POSITION_KEY, position.encode());
             return;
         }
         turn.inspect_append(&mut |id, bytes| {
-            planted!(self, "standby_backlog_stays_on_leader" => {
+            planted!("standby_backlog_stays_on_leader" => {
                 writes.put(CLUSTER_POSITION_KEY, position.encode());
                 return;
             });
@@ -217,7 +210,7 @@ impl<E: Env> Propagator<E> {
     /// check for a master.
     pub(in crate::command::db) fn write_aside(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         writes: &mut WriteBatch,
         commands: &[Vec<&[u8]>],
         is_admitted: bool,
@@ -244,17 +237,13 @@ impl<E: Env> Propagator<E> {
         databases.unsynced.stamp([WHOLE].into_iter());
         turn.commit();
 
-        planted!(self, "server_functions_uncounted" => return Ok(()));
+        planted!("server_functions_uncounted" => return Ok(()));
         databases.stats().changes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     /// Replicates a command that changes no data. Does nothing unless this is a master with an active stream.
-    pub(in crate::command::db) fn propagate<A: AsRef<[u8]>>(
-        &self,
-        following: &Following<E>,
-        command: &[A],
-    ) -> Result<()> {
+    pub(in crate::command::db) fn propagate<A: AsRef<[u8]>>(&self, following: &Following, command: &[A]) -> Result<()> {
         if !self.has_own_stream(following) {
             return Ok(());
         }
@@ -275,7 +264,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Stores only the position, for stream bytes that modify no data.
-    pub(super) fn write_position(&self, turn: &Turn<'_, E>, position: StreamPosition) -> Result<()> {
+    pub(super) fn write_position(&self, turn: &Turn<'_>, position: StreamPosition) -> Result<()> {
         self.log.append(&Logged::default(), Some(position))?;
 
         let mut writes = WriteBatch::new();
@@ -287,7 +276,7 @@ impl<E: Env> Propagator<E> {
     /// Stores the history and, if given, the position. Deletes both if `history` is `None`.
     pub(in crate::command::db) fn write_records(
         &self,
-        _turn: &Turn<'_, E>,
+        _turn: &Turn<'_>,
         history: Option<&History>,
         position: Option<StreamPosition>,
     ) -> Result<()> {
@@ -305,8 +294,8 @@ impl<E: Env> Propagator<E> {
     /// Starts the stream under a new `id`, unless it is already active or this is a replica.
     pub(in crate::command::db) fn lead(
         &self,
-        locks: &LockManager<E>,
-        following: &Following<E>,
+        locks: &LockManager,
+        following: &Following,
         id: ReplicationId,
     ) -> Result<()> {
         if self.stream.is_on() {
@@ -327,7 +316,7 @@ impl<E: Env> Propagator<E> {
     /// Starts a cluster's stream with an empty backlog, because what this node wrote earlier may not have committed.
     fn lead_in_cluster(
         &self,
-        _turn: &Turn<'_, E>,
+        _turn: &Turn<'_>,
         cluster: &ClusterStream,
         previous: Option<(StreamPosition, History)>,
         id: ReplicationId,
@@ -345,7 +334,7 @@ impl<E: Env> Propagator<E> {
 
     /// Stops appending to a cluster's stream when leadership changes. The caller has exclusive access, and holds the
     /// returned turn until it has called [`inherit`](Self::inherit).
-    pub(in crate::command::db) fn retire(&self) -> Option<Turn<'_, E>> {
+    pub(in crate::command::db) fn retire(&self) -> Option<Turn<'_>> {
         self.cluster.get()?;
         let turn = self.stream.turn();
         self.stream.retire();
@@ -353,7 +342,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Continues the previous leader's stream, if possible. A failure must not keep this node from leading.
-    pub(in crate::command::db) fn inherit(&self, turn: &Turn<'_, E>) {
+    pub(in crate::command::db) fn inherit(&self, turn: &Turn<'_>) {
         let Some(cluster) = self.cluster.get() else { return };
         let continued = cluster.inherited(&*self.store).and_then(|previous| {
             if previous.is_none() || stream_history(&*self.store)?.is_some_and(|history| history.master.is_some()) {
@@ -376,7 +365,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Stops the stream, unless it is being relayed from a master.
-    pub(in crate::command::db) fn end_stream(&self, locks: &LockManager<E>, following: &Following<E>) -> Result<()> {
+    pub(in crate::command::db) fn end_stream(&self, locks: &LockManager, following: &Following) -> Result<()> {
         let _exclusive_lock = locks.lock_exclusive();
         let turn = self.stream.turn();
         match self.cluster.get() {
@@ -399,7 +388,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
-    pub(in crate::command::db) fn suspend(&self) -> SuspendedStream<'_, E> {
+    pub(in crate::command::db) fn suspend(&self) -> SuspendedStream<'_> {
         let turn = self.stream.turn();
         let was_on = self.stream.is_on();
         let (history, position) = turn.state();
@@ -449,7 +438,7 @@ impl<E: Env> Propagator<E> {
             return (StreamPosition { offset: FIRST_OFFSET, database: 0 }, History::new(id));
         };
 
-        planted!(self, "repl_id_kept" => return (position, History { master: None, ..history }));
+        planted!("repl_id_kept" => return (position, History { master: None, ..history }));
         history.succeed(id, position.offset);
         (position, History { master: None, ..history })
     }
@@ -461,16 +450,16 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Returns whether this node is a master with an active stream.
-    fn has_own_stream(&self, following: &Following<E>) -> bool {
+    fn has_own_stream(&self, following: &Following) -> bool {
         self.stream.is_on() && !following.has_master()
     }
 
     // --- snapshots at a position -------------------------------------------------------------------------------------
 
     /// Takes a snapshot for a replica, including expired keys.
-    pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases<E>) -> Result<ReplicaCopy<E>> {
+    pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases) -> Result<ReplicaCopy> {
         let state = databases.locks.layout();
-        planted!(self, "repl_copy_beside_place" => {
+        planted!("repl_copy_beside_place" => {
             let early = DatabaseSnapshot::take(databases, &state, 0)?;
             return self.snapshot_with_position(|| Ok(early));
         });
@@ -478,7 +467,7 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Calls `snapshot` while holding the turn, and pairs the result with the stream position.
-    fn snapshot_with_position(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
+    fn snapshot_with_position(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy> {
         let turn = self.turn_to_read();
         if !self.stream.is_on() {
             return Err(Error::closed());
@@ -492,9 +481,9 @@ impl<E: Env> Propagator<E> {
     /// Atomically replaces the command log and takes a snapshot.
     pub(in crate::command::db) fn freeze_with_log<R>(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         now_ms: u64,
-        change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
+        change: impl FnOnce(&mut Option<Arc<CommandLog>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
         let exclusive_lock = databases.locks.lock_exclusive();
         // Commands that change no data advance the position while holding only a turn.
@@ -516,9 +505,9 @@ impl<E: Env> Propagator<E> {
     }
 
     /// Takes a turn, and waits until all earlier writes are visible in the store.
-    fn turn_to_read(&self) -> Turn<'_, E> {
+    fn turn_to_read(&self) -> Turn<'_> {
         let turn = self.stream.turn();
-        planted!(self, "repl_copy_before_insert" => return turn);
+        planted!("repl_copy_before_insert" => return turn);
         self.store.await_ordered();
         turn
     }

@@ -18,7 +18,6 @@ use crate::command::store::{EngineSlice, Store};
 use crate::psync::{History, StreamPosition};
 use aidb_engine::base::Result;
 use aidb_engine::base::export_guard::ExportGuard;
-use aidb_engine::env::Env;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,11 +82,7 @@ impl BatchServices for SnapshotServices {
 
 impl DatabaseSnapshot {
     /// Takes a snapshot of `databases`. The caller must hold the layout lock that guards `state`.
-    pub(in crate::command::db) fn take<E: Env>(
-        databases: &Databases<E>,
-        state: &State,
-        now_ms: u64,
-    ) -> Result<DatabaseSnapshot> {
+    pub(in crate::command::db) fn take(databases: &Databases, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
         let uses = databases.evictor.saved_uses(now_ms);
 
         // A replicated key exists until the stream deletes it, so the snapshot must include expired keys.

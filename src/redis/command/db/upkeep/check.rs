@@ -5,7 +5,6 @@ use crate::command::db::format::{LAYOUT_KEY, Layout, parse_copy_key};
 use crate::command::db::{Databases, Db, Report, StoredValue, names, orphaned_epochs, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use std::collections::BTreeSet;
 
 /// Expected expiry index entries: zone, milliseconds, position, key.
@@ -13,7 +12,7 @@ type ExpiryEntries = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
 /// Takes the exclusive lock and checks the counters, expiry indexes, elements, layout and cached data against the
 /// records. Returns a description of each inconsistency.
-pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<Vec<String>> {
+pub(in crate::command::db) fn check(databases: &Databases) -> Result<Vec<String>> {
     let store = &*databases.store;
     let exclusive_lock = databases.locks.lock_exclusive();
     let state = exclusive_lock.access.state();
@@ -45,7 +44,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
 }
 
 /// Lists orphaned epochs (database generations) that are not scheduled for deletion.
-fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Vec<u32>> {
+fn leaked_epochs(databases: &Databases, layout: &Layout) -> Result<Vec<u32>> {
     let mut epochs = orphaned_epochs(&*databases.store, layout)?;
     let opening = databases.following.openings();
     epochs.retain(|epoch| !databases.leftovers.has_epoch(opening, *epoch));
@@ -57,12 +56,12 @@ fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Ve
 }
 
 /// Returns the epoch and collection id for every unfinished copy.
-fn unfinished_copies<E: Env>(databases: &Databases<E>) -> Result<Vec<(u32, u64)>> {
+fn unfinished_copies(databases: &Databases) -> Result<Vec<(u32, u64)>> {
     let markers = copy_markers(&*databases.store)?;
     Ok(markers.iter().filter_map(|(marker, _)| parse_copy_key(marker)).collect())
 }
 
-fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) -> Result<()> {
+fn check_db(databases: &Databases, db: &Db, report: &mut Report<'_>) -> Result<()> {
     let store = &*databases.store;
     let mut keys = 0u64;
     let mut expiring = 0u64;
@@ -123,8 +122,8 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
 }
 
 /// Checks that the expiry indexes match `expiry_entries` exactly, and that active expiry will reach every entry.
-fn check_expiry_indexes<E: Env>(
-    databases: &Databases<E>,
+fn check_expiry_indexes(
+    databases: &Databases,
     db: &Db,
     mut expiry_entries: ExpiryEntries,
     report: &mut Report<'_>,
@@ -155,8 +154,8 @@ fn check_expiry_indexes<E: Env>(
 }
 
 /// Checks that each element belongs to a record or a copy marker, which flags an unfinished result.
-fn check_elements<E: Env>(
-    databases: &Databases<E>,
+fn check_elements(
+    databases: &Databases,
     db: &Db,
     collection_ids: &BTreeSet<u64>,
     report: &mut Report<'_>,

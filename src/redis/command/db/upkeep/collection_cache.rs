@@ -13,7 +13,7 @@
 
 use crate::command::store::Store;
 use aidb_engine::base::hash::Map;
-use aidb_engine::env::{Env, Mutex};
+use aidb_env::{Mutex, hooks};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -157,21 +157,21 @@ impl IdleCompanions {
 }
 
 /// An LRU cache of companions, keyed by collection id.
-pub(in crate::command::db) struct CollectionCache<E: Env> {
-    idle: Mutex<E, IdleCompanions>,
+pub(in crate::command::db) struct CollectionCache {
+    idle: Mutex<IdleCompanions>,
     bytes_max: usize,
     share: Arc<CompanionShare>,
 }
 
-impl<E: Env> CollectionCache<E> {
+impl CollectionCache {
     /// Creates an empty cache for the collections in `store`.
-    pub(in crate::command::db) fn of(store: &dyn Store, share: Arc<CompanionShare>) -> CollectionCache<E> {
-        let bytes_max = store.limit("cmd.directories", BYTES_MAX) as usize;
+    pub(in crate::command::db) fn of(store: &dyn Store, share: Arc<CompanionShare>) -> CollectionCache {
+        let bytes_max = hooks::limit("cmd.directories", BYTES_MAX) as usize;
         if let Some(budget) = store.memory_budget() {
             // The server keeps adjusting this limit, but restores and imports do not.
             share.bytes_max.store((budget / 8) as usize, Ordering::Relaxed);
         }
-        CollectionCache { idle: Mutex::<E, _>::new(IdleCompanions::default()), bytes_max, share }
+        CollectionCache { idle: Mutex::new(IdleCompanions::default()), bytes_max, share }
     }
 
     /// Takes a collection's companion. The caller holds the key's lock.
@@ -218,7 +218,6 @@ impl<E: Env> CollectionCache<E> {
 mod tests {
     use super::*;
     use crate::command::store::MemoryStore;
-    use aidb_engine::env::StdEnv;
 
     #[derive(Debug)]
     struct Pages(usize);
@@ -246,7 +245,7 @@ mod tests {
 
     #[test]
     fn evicts_least_recently_used() {
-        let cache = CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default());
+        let cache = CollectionCache::of(&MemoryStore::new(), Arc::default());
         let mut taken = BatchCompanions::default();
         let mut put = |id, pages| {
             taken.keep(id, with_pages(pages), true);
@@ -267,7 +266,7 @@ mod tests {
     #[test]
     fn group_caches_share_one_limit() {
         let share = Arc::new(CompanionShare::default());
-        let caches = [(); 3].map(|()| CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), share.clone()));
+        let caches = [(); 3].map(|()| CollectionCache::of(&MemoryStore::new(), share.clone()));
         let held_bytes = || share.held_bytes();
         let mut taken = BatchCompanions::default();
         for id in 0..30 {

@@ -20,7 +20,6 @@ use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
 use crate::psync::ReplicationId;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
 use aidb_engine::lsm::corruption::is_corrupt_blob;
 use aidb_engine::lsm::table_losses::TableLosses;
 use std::collections::BTreeSet;
@@ -28,12 +27,12 @@ use std::sync::Arc;
 
 const BECAME_REPLICA: &str = "this server has become a replica";
 
-impl<E: Env> Databases<E> {
+impl Databases {
     /// Reads a snapshot of all data, and returns the keys that have a corrupt value or are affected by `losses`.
     ///
     /// # Errors
     /// An I/O error, or corruption in a table that `losses` does not account for.
-    pub fn corrupt_keys(&self, losses: Option<&TableLosses<E>>) -> Result<Vec<LostKey>> {
+    pub fn corrupt_keys(&self, losses: Option<&TableLosses>) -> Result<Vec<LostKey>> {
         let state = self.locks.layout();
         let epochs = state.layout().epochs;
         let mut store = self.store.freeze()?;
@@ -60,7 +59,7 @@ impl<E: Env> Databases<E> {
     /// Fails on a storage error, or if these databases follow a master. Nothing has changed then.
     pub fn discard_lost_keys(
         &self,
-        losses: &TableLosses<E>,
+        losses: &TableLosses,
         id: ReplicationId,
         context: Context,
         notify: &mut dyn FnMut(&Plan),

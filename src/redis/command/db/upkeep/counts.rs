@@ -10,8 +10,8 @@ use crate::command::db::batch::changed_records::Delta;
 use crate::command::db::{damaged, format};
 use crate::command::store::{Position, Store};
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, Mutex, MutexGuard};
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::{Mutex, MutexGuard};
 
 /// The most stripes that the format allows. Stripes beyond `STRIPES_USED` keep their stored values.
 const STRIPES_MAX: u16 = 4096;
@@ -22,12 +22,12 @@ const _: () = assert!(STRIPES_USED <= STRIPES_MAX as usize);
 pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
 
 /// Striped key counts for each epoch.
-pub(in crate::command::db) struct Counts<E: Env>(Vec<Mutex<E, Vec<Delta>>>);
+pub(in crate::command::db) struct Counts(Vec<Mutex<Vec<Delta>>>);
 
 /// A locked stripe.
-pub(in crate::command::db) struct Stripe<'c, E: Env> {
+pub(in crate::command::db) struct Stripe<'c> {
     pub(in crate::command::db) number: u16,
-    counts: MutexGuard<'c, E, Vec<Delta>>,
+    counts: MutexGuard<'c, Vec<Delta>>,
 }
 
 fn by_stripe(stored: StoredCounts) -> Vec<Vec<Delta>> {
@@ -40,9 +40,9 @@ fn by_stripe(stored: StoredCounts) -> Vec<Vec<Delta>> {
     stripes
 }
 
-impl<E: Env> Counts<E> {
-    pub(in crate::command::db) fn new(stored: StoredCounts) -> Counts<E> {
-        Counts(by_stripe(stored).into_iter().map(Mutex::<E, _>::new).collect())
+impl Counts {
+    pub(in crate::command::db) fn new(stored: StoredCounts) -> Counts {
+        Counts(by_stripe(stored).into_iter().map(Mutex::new).collect())
     }
 
     /// Replaces all counts. Must not be called while a batch is running.
@@ -53,7 +53,7 @@ impl<E: Env> Counts<E> {
     }
 
     /// Locks the first free stripe, starting at `hint`. If none is free, waits for the hinted stripe.
-    pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_, E> {
+    pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_> {
         let first = hint as usize % STRIPES_USED;
         for number in (first..STRIPES_USED).chain(0..first) {
             if let Some(counts) = self.0[number].try_lock() {
@@ -64,7 +64,7 @@ impl<E: Env> Counts<E> {
     }
 }
 
-impl<E: Env> Stripe<'_, E> {
+impl Stripe<'_> {
     /// Applies `deltas`, adds the new counts to `writes` and calls `write`. The in-memory counts are updated, and dead
     /// epochs dropped, only if that succeeds.
     pub(in crate::command::db) fn write(

@@ -26,8 +26,7 @@ use aidb_engine::base::hash::scatter;
 use aidb_engine::base::sort::SharedSort;
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
-use aidb_engine::lsm::Engine;
+use aidb_engine::lsm::DB;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -55,9 +54,9 @@ pub struct EvictionHand {
 }
 
 /// One round of eviction.
-pub struct DiskEviction<'r, E: Env> {
-    databases: &'r Databases<E>,
-    engine: &'r Engine<E>,
+pub struct DiskEviction<'r> {
+    databases: &'r Databases,
+    engine: &'r DB,
     policy: Policy,
     /// The time at which keys are ranked, and the seed that breaks ties.
     begun: Context,
@@ -76,12 +75,12 @@ pub struct DiskEviction<'r, E: Env> {
     unreadable: Vec<Candidate>,
 }
 
-impl<'r, E: Env> DiskEviction<'r, E> {
+impl<'r> DiskEviction<'r> {
     /// Estimates the flushed size of sort runs and uncommitted results, which the engine counts as live data.
     ///
     /// # Errors
     /// Any storage error.
-    pub fn temporary_bytes(databases: &Databases<E>, engine: &Engine<E>) -> Result<u64> {
+    pub fn temporary_bytes(databases: &Databases, engine: &DB) -> Result<u64> {
         let markers = copy_markers(&*databases.store)?;
         let ids = markers.iter().filter_map(|(marker, _)| parse_copy_key(marker));
         Ok(ids.map(|(epoch, id)| engine.bytes_freed_by(&[], Some(records::element_range(epoch, id)))).sum())
@@ -93,8 +92,8 @@ impl<'r, E: Env> DiskEviction<'r, E> {
     /// # Errors
     /// Fails on a storage error.
     pub fn begin(
-        databases: &'r Databases<E>,
-        engine: &'r Engine<E>,
+        databases: &'r Databases,
+        engine: &'r DB,
         settings: MaxMemory,
         context: Context,
     ) -> Result<Option<Self>> {

@@ -8,9 +8,9 @@ use crate::command::db::damaged;
 use crate::command::db::format::{IDS_KEY, decode_bound, encode_bound};
 use crate::command::store::Store;
 use aidb_engine::base::Result;
-use aidb_engine::env::{Env, Mutex};
 use aidb_engine::lsm::WriteBatch;
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Mutex, hooks};
 use std::sync::Arc;
 
 /// How many ids are reserved each time the bound is raised.
@@ -33,20 +33,15 @@ impl IdRange {
 }
 
 /// Allocates collection numbers below a persistent upper bound.
-pub(in crate::command::db) struct Ids<E: Env> {
+pub(in crate::command::db) struct Ids {
     store: Arc<dyn Store>,
-    range: Mutex<E, IdRange>,
+    range: Mutex<IdRange>,
 }
 
-impl<E: Env> Ids<E> {
-    pub(in crate::command::db) fn open(store: Arc<dyn Store>) -> Result<Ids<E>> {
+impl Ids {
+    pub(in crate::command::db) fn open(store: Arc<dyn Store>) -> Result<Ids> {
         let range = IdRange::read(&*store)?;
-        Ok(Ids { store, range: Mutex::<E, _>::new(range) })
-    }
-
-    #[inline(always)]
-    fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && self.store.planted(name)
+        Ok(Ids { store, range: Mutex::new(range) })
     }
 
     /// Resumes allocating from the stored bound after the store's contents have been replaced.
@@ -60,9 +55,9 @@ impl<E: Env> Ids<E> {
     pub(in crate::command::db) fn issue(&self) -> Result<u64> {
         let mut range = self.range.lock();
         if range.next == range.bound {
-            let bound = range.bound + self.store.limit("cmd.ids_reserved", IDS_PER_RESERVATION);
+            let bound = range.bound + hooks::limit("cmd.ids_reserved", IDS_PER_RESERVATION);
             let must_persist = self.store.persistent();
-            planted!(self, "cmd_id_before_mark" => let must_persist = false);
+            planted!("cmd_id_before_mark" => let must_persist = false);
             if must_persist {
                 self.write_bound(bound)?;
             }

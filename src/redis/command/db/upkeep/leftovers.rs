@@ -11,8 +11,8 @@ use crate::command::db::format::{copy_keys, parse_copy_key};
 use crate::command::db::{Databases, Plan, damaged, records};
 use crate::command::store::Store;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Env, Mutex};
 use aidb_engine::lsm::WriteBatch;
+use aidb_env::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// An epoch left behind by an unfinished load.
@@ -23,19 +23,19 @@ struct LeftoverEpoch {
 }
 
 /// Tracks data from unfinished loads and copies that still has to be deleted.
-pub(in crate::command::db) struct Leftovers<E: Env> {
+pub(in crate::command::db) struct Leftovers {
     /// The epochs whose deletion failed. `has_epochs` avoids locking when there are none.
-    epochs: Mutex<E, Vec<LeftoverEpoch>>,
+    epochs: Mutex<Vec<LeftoverEpoch>>,
     has_epochs: AtomicBool,
     /// Whether the store may contain copy markers that maintenance has not seen. Each flags a stepwise command's
     /// unfinished result.
     may_have_copy_markers: AtomicBool,
 }
 
-impl<E: Env> Leftovers<E> {
-    pub(in crate::command::db) fn new(has_copy_markers: bool) -> Leftovers<E> {
+impl Leftovers {
+    pub(in crate::command::db) fn new(has_copy_markers: bool) -> Leftovers {
         Leftovers {
-            epochs: Mutex::<E, _>::default(),
+            epochs: Mutex::default(),
             has_epochs: AtomicBool::new(false),
             may_have_copy_markers: AtomicBool::new(has_copy_markers),
         }
@@ -44,7 +44,7 @@ impl<E: Env> Leftovers<E> {
     /// Deletes an unfinished load's data. If the write fails, maintenance retries it later.
     pub(in crate::command::db) fn discard_load(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         opening: u64,
         epochs: impl Iterator<Item = u32> + Clone,
     ) {
@@ -61,7 +61,7 @@ impl<E: Env> Leftovers<E> {
     }
 
     /// Retries deleting unfinished loads. Errors are ignored because `discard_load` already logged the first one.
-    pub(super) fn delete_loads(&self, databases: &Databases<E>) {
+    pub(super) fn delete_loads(&self, databases: &Databases) {
         let has_epochs = self.has_epochs.swap(false, Ordering::AcqRel);
         if !has_epochs {
             return;
@@ -83,7 +83,7 @@ impl<E: Env> Leftovers<E> {
     }
 
     /// Deletes the elements of abandoned copies. If this fails, the next call retries.
-    pub(super) fn delete_copies(&self, databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
+    pub(super) fn delete_copies(&self, databases: &Databases, plan: &mut Plan) -> Result<()> {
         let may_have_markers = self.may_have_copy_markers.swap(false, Ordering::AcqRel);
         if !may_have_markers {
             return Ok(());
@@ -98,8 +98,8 @@ impl<E: Env> Leftovers<E> {
 }
 
 /// Writes a batch for a load. Fails if the databases have been reopened since the load started.
-pub(in crate::command::db) fn write_in_opening<E: Env>(
-    databases: &Databases<E>,
+pub(in crate::command::db) fn write_in_opening(
+    databases: &Databases,
     opening: u64,
     writes: &mut WriteBatch,
 ) -> Result<()> {
@@ -112,7 +112,7 @@ pub(in crate::command::db) fn write_in_opening<E: Env>(
 }
 
 /// Deletes the data of an unfinished load. If the databases were reopened since, the data is already gone.
-fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
+fn delete_epochs(databases: &Databases, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
     let mut writes = WriteBatch::new();
     for epoch in epochs {
         delete_epoch(&mut writes, epoch);
@@ -144,7 +144,7 @@ pub(super) fn copy_markers(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>>
 }
 
 /// Deletes each copy marker that no running copy owns, together with its elements.
-fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
+fn delete_marked_copies(databases: &Databases, plan: &mut Plan) -> Result<()> {
     let store = &*databases.store;
     for (marker, key) in copy_markers(store)? {
         // A running command holds its key's lock, and its commit deletes the marker. Waiting for it would delay expiry.

@@ -13,8 +13,7 @@ use crate::command::db::{Batch, Context, Databases, Plan, records};
 use crate::command::model::format::Zone;
 use crate::command::store::Store;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::Env;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::ops::ControlFlow;
 
 /// The expiry indexes for keys and for hash fields.
@@ -81,8 +80,8 @@ impl ExpiryScan {
 }
 
 /// One bounded round of active expiry.
-pub(in crate::command::db) struct ExpiryRound<'r, E: Env> {
-    databases: &'r Databases<E>,
+pub(in crate::command::db) struct ExpiryRound<'r> {
+    databases: &'r Databases,
     plan: &'r mut Plan,
     context: Context,
     /// Called after each batch commits, while its locks are still held.
@@ -93,9 +92,9 @@ pub(in crate::command::db) struct ExpiryRound<'r, E: Env> {
     unreadable: usize,
 }
 
-impl<'r, E: Env> ExpiryRound<'r, E> {
+impl<'r> ExpiryRound<'r> {
     pub(in crate::command::db) fn new(
-        databases: &'r Databases<E>,
+        databases: &'r Databases,
         plan: &'r mut Plan,
         context: Context,
         notify: &'r mut dyn FnMut(&Plan),
@@ -112,7 +111,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         databases.leftovers.delete_copies(databases, self.plan)?;
 
         let is_replica = databases.following.has_master();
-        planted!(databases, "repl_maintains" => let is_replica = false);
+        planted!("repl_maintains" => let is_replica = false);
         if is_replica {
             // The master deletes expired keys and replicates the deletions.
             return Ok(Maintained::default());
@@ -142,7 +141,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         for (db, &epoch) in epochs.iter().enumerate().take(databases.count()) {
             for zone in EXPIRY_INDEXES {
                 databases.reached("cmd.expiry_due");
-                planted!(databases, "cmd_due_swapped_away" => let epoch = databases.locks.layout().dbs[db].epoch);
+                planted!("cmd_due_swapped_away" => let epoch = databases.locks.layout().dbs[db].epoch);
 
                 let removed = self.remove_due(ExpiryScan { zone, db, epoch, from, limit })?;
                 if zone == Zone::Expiry {
@@ -243,7 +242,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         batch.commit_and_notify(&mut *self.notify).map_err(|failure| failure.error().clone())?;
 
         let has_more = fields >= scan.limit;
-        planted!(databases, "cmd_due_fields_forgotten" => let has_more = false);
+        planted!("cmd_due_fields_forgotten" => let has_more = false);
         if has_more {
             // The hash may have more fields with the same expiry time, and no writer will lower the bound for them
             // again.
@@ -253,7 +252,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
     }
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Removes all expired keys and fields. The batch must hold the exclusive lock.
     pub(in crate::command::db) fn remove_all_due(&mut self) -> Result<()> {
         let databases = self.databases;

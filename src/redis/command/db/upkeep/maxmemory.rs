@@ -33,8 +33,8 @@ use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::{InMemory, Store};
 use aidb_engine::base::hash::scatter;
 use aidb_engine::base::{Error, Result};
-use aidb_engine::env::{Env, Mutex};
-use aidb_engine::planted;
+use aidb_env::Mutex;
+use aidb_env::planted;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,14 +51,14 @@ const MISSES_MAX: u32 = 1000;
 const SPARE_BYTES: u64 = 64 << 10;
 
 /// Enforces the memory limit by evicting keys.
-pub(in crate::command::db) struct Evictor<E: Env> {
+pub(in crate::command::db) struct Evictor {
     store: Arc<dyn Store>,
     /// The limit in bytes, 0 for none.
     limit: AtomicU64,
     /// Memory used by buffers and scripts.
     overhead_bytes: AtomicU64,
-    settings: Mutex<E, MaxMemory>,
-    pool: Mutex<E, Pool>,
+    settings: Mutex<MaxMemory>,
+    pool: Mutex<Pool>,
     uses: UseTracker,
 }
 
@@ -103,16 +103,16 @@ impl Pool {
     }
 }
 
-impl<E: Env> Evictor<E> {
+impl Evictor {
     /// Creates an evictor with no memory limit.
-    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Evictor<E> {
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Evictor {
         Evictor {
             uses: UseTracker::new(store.clone()),
             store,
             limit: AtomicU64::new(0),
             overhead_bytes: AtomicU64::new(0),
-            settings: Mutex::<E, _>::new(MaxMemory::default()),
-            pool: Mutex::<E, _>::new(Pool::default()),
+            settings: Mutex::new(MaxMemory::default()),
+            pool: Mutex::new(Pool::default()),
         }
     }
 
@@ -179,7 +179,7 @@ impl<E: Env> Evictor<E> {
     /// Blocks if all candidates are locked.
     pub(in crate::command::db) fn evict(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         mut context: Context,
         additional: u64,
         bytes_max: u64,
@@ -210,7 +210,7 @@ impl<E: Env> Evictor<E> {
     /// Like [`evict`](Self::evict), but never blocks. Returns `None` if all candidates are locked by other batches.
     pub(in crate::command::db) fn try_evict(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         mut context: Context,
         additional: u64,
         bytes_max: u64,
@@ -256,7 +256,7 @@ impl<E: Env> Evictor<E> {
 
     /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may
     /// be larger.
-    fn group_len(&self, databases: &Databases<E>, additional: u64) -> usize {
+    fn group_len(&self, databases: &Databases, additional: u64) -> usize {
         let counted = self.counted_bytes();
         let excess = (counted + additional).saturating_sub(self.limit.load(Ordering::Relaxed));
         let keys: u64 = databases.sizes.lock().iter().map(|db| db.counts().0).sum();
@@ -267,7 +267,7 @@ impl<E: Env> Evictor<E> {
     /// Chooses the next keys to evict to make room for `additional` bytes. Returns none if the policy forbids eviction.
     fn choose(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         settings: &MaxMemory,
         context: Context,
         additional: u64,
@@ -305,7 +305,7 @@ impl<E: Env> Evictor<E> {
     /// keys.
     fn sample(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         memory: &dyn InMemory,
         policy: Policy,
         context: Context,
@@ -343,7 +343,7 @@ impl<E: Env> Evictor<E> {
     /// Lists up to `count` readable keys with the earliest expiry, except for the `skipped` ones.
     pub(super) fn soonest(
         &self,
-        databases: &Databases<E>,
+        databases: &Databases,
         count: usize,
         skipped: &[Candidate],
         corruption: &mut Option<Error>,
@@ -410,12 +410,7 @@ pub(super) fn plan_of(chosen: &[Candidate]) -> Plan {
 }
 
 /// Evicts the chosen keys, skipping any accessed or changed since they were sampled. Returns the number evicted.
-fn evict_chosen<E: Env>(
-    batch: Batch<'_, E>,
-    policy: Policy,
-    chosen: &[Candidate],
-    notify: &mut dyn FnMut(&Plan),
-) -> Result<u64> {
+fn evict_chosen(batch: Batch<'_>, policy: Policy, chosen: &[Candidate], notify: &mut dyn FnMut(&Plan)) -> Result<u64> {
     evict_if(batch, policy, chosen, notify, |ctx, candidate, _, _| {
         Ok(!is_by_use(policy) || ctx.usage().touch(&candidate.key)? == Some(candidate.touch))
     })
@@ -423,8 +418,8 @@ fn evict_chosen<E: Env>(
 
 /// Evicts the chosen keys that the policy still covers and that `confirm` accepts, given their header and payload size.
 /// Returns their number.
-pub(super) fn evict_if<E: Env>(
-    mut batch: Batch<'_, E>,
+pub(super) fn evict_if(
+    mut batch: Batch<'_>,
     policy: Policy,
     chosen: &[Candidate],
     notify: &mut dyn FnMut(&Plan),
@@ -450,7 +445,7 @@ pub(super) fn evict_if<E: Env>(
         ctx.notify(key, Class::Evicted, "evicted");
         evicted += 1;
         databases.reached("cmd.evicted");
-        planted!(databases, "cmd_eviction_unlogged" => continue);
+        planted!("cmd_eviction_unlogged" => continue);
         ctx.log().push(&[b"DEL", key]);
     }
 
@@ -461,7 +456,7 @@ pub(super) fn evict_if<E: Env>(
     Ok(evicted)
 }
 
-impl<E: Env> Batch<'_, E> {
+impl Batch<'_> {
     /// Exempts this batch from the memory and disk limits, for callers that have already checked them and cannot stop
     /// halfway.
     pub fn admit_all(&mut self) {

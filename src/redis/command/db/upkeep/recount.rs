@@ -62,7 +62,7 @@ pub fn discard_name_index(store: &dyn Store) -> Result<()> {
 }
 
 /// Like [`recount`], for a copy that may or may not have lost entries.
-pub fn recount_copy(env: &impl aidb_engine::env::Env, store: &dyn Store) -> Result<u64> {
+pub fn recount_copy(env: &aidb_env::Env, store: &dyn Store) -> Result<u64> {
     recount(store, false, ReplicationId::random(|| env.rand_u64()))
 }
 

@@ -4,7 +4,6 @@
 
 use crate::command::store::{Store, Walk};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use aidb_engine::lsm::Value;
 use aidb_engine::lsm::corruption::is_discardable;
 use aidb_engine::lsm::table_losses::{CorruptRange, TableLosses};
@@ -27,7 +26,7 @@ pub(in crate::command::db) struct Surviving {
 
 impl Surviving {
     /// Reads what is left within the ranges. `store` must not change while the view is in use.
-    pub(in crate::command::db) fn new<E: Env>(store: Arc<dyn Store>, losses: &TableLosses<E>) -> Result<Surviving> {
+    pub(in crate::command::db) fn new(store: Arc<dyn Store>, losses: &TableLosses) -> Result<Surviving> {
         let mut readable = Vec::new();
         let mut unreadable = Vec::new();
         for range in losses.ranges() {

@@ -11,6 +11,7 @@ use crate::persistence::append_only::format::put_command;
 use crate::persistence::rdb::put_about;
 use crate::psync::handshake::SnapshotEnd;
 use crate::psync::{History, ReplicationId};
+use aidb_env::Env;
 
 const EMPTY_A_DOCUMENT: &str = r#"JSON.SET cart $ {"tea":1};JSON.DEL cart $.tea"#;
 /// An encoded Redis 8 array named `cells`, with a cursor, a short string and an integer.
@@ -35,7 +36,7 @@ fn series(key: Option<&[u8]>) -> Vec<u8> {
 }
 
 impl Client {
-    fn targets(&self) -> Vec<Target<'_, StdEnv>> {
+    fn targets(&self) -> Vec<Target<'_>> {
         vec![Target { group: 0, databases: &self.databases, term: self.databases.term() }]
     }
 
@@ -49,7 +50,7 @@ impl Client {
             to.extend_from_slice(&snapshot);
             Ok(())
         };
-        let loaded = load_copy(&StdEnv, (1, &mut self.targets()), copy, more, &mut || (), &mut |_| Ok(()));
+        let loaded = load_copy(&Env::current(), (1, &mut self.targets()), copy, more, &mut || (), &mut |_| Ok(()));
         loaded.map(drop).map_err(|error| error.to_string())
     }
 
@@ -68,7 +69,7 @@ impl Client {
     }
 
     fn apply_stream(&self, mut stream: Vec<u8>) -> Result<(), String> {
-        let mut applier = StreamApplier::new(&StdEnv, 1, &self.targets(), find_command).unwrap();
+        let mut applier = StreamApplier::new(&Env::current(), 1, &self.targets(), find_command).unwrap();
         applier.take(&mut stream, &mut |_| Err("unknown".to_owned()))?;
         match applier.commit(&mut |_, _| ()).unwrap().diverged.pop() {
             Some(failed) => Err(failed.error),
@@ -81,7 +82,7 @@ impl Client {
     }
 }
 
-fn replay(replayer: &mut Replayer<'_, StdEnv>, requests: &str) -> Result<(), String> {
+fn replay(replayer: &mut Replayer<'_>, requests: &str) -> Result<(), String> {
     for request in requests.split(';') {
         replayer.command(&split(request))?;
     }
@@ -99,7 +100,7 @@ fn an_emptied_document_stays_unless_redis_8_has_deleted_it() {
         let base = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&base, snapshot(version, b"")).unwrap();
         let mut loaded = memory();
-        let mut replayer = Replayer::new(StdEnv, &loaded.databases, START_MS);
+        let mut replayer = Replayer::new(Env::current(), &loaded.databases, START_MS);
         replayer.snapshot(base.path()).unwrap();
         replay(&mut replayer, EMPTY_A_DOCUMENT).unwrap();
         drop(replayer);
@@ -131,7 +132,7 @@ fn a_replica_accepts_replication_only_syntax() {
 #[test]
 fn an_import_aborts_on_a_data_error() {
     let client = memory();
-    let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
+    let mut replayer = Replayer::new(Env::current(), &client.databases, START_MS);
     replay(&mut replayer, "JSON.SET none $.a 1;SET a 1;LPUSH a 1").unwrap();
     assert_eq!(replayer.failed_commands(), 2);
     replayer.set_strict(true);
@@ -180,7 +181,7 @@ fn a_noop_copy_from_an_older_release_keeps_its_destination() {
 
     let mut loaded = memory();
     loaded.leave_out("TSDB-TYPE");
-    replay(&mut Replayer::new(StdEnv, &loaded.databases, START_MS), requests).unwrap();
+    replay(&mut Replayer::new(Env::current(), &loaded.databases, START_MS), requests).unwrap();
     loaded.expect("KEYS * => (kept)");
 
     let mut stream = Vec::new();
@@ -205,7 +206,7 @@ fn index_commands_are_skipped_unless_they_delete_documents() {
     assert_eq!(replica.databases.module_settings().index_commands(), 5);
 
     let loaded = memory();
-    replay(&mut Replayer::new(StdEnv, &loaded.databases, START_MS), definitions).unwrap();
+    replay(&mut Replayer::new(Env::current(), &loaded.databases, START_MS), definitions).unwrap();
 }
 
 #[test]

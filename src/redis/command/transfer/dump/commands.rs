@@ -7,17 +7,17 @@ use crate::command::{Failure, types};
 use crate::persistence::append_only::CommandFile;
 use crate::persistence::value::{Piece, Shape};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use std::path::Path;
 
 /// Writes one key's value to a command file.
-struct Writer<'f, E: Env> {
-    file: &'f mut CommandFile<E>,
+struct Writer<'f> {
+    file: &'f mut CommandFile,
     key: &'f [u8],
     expiry: Option<u64>,
 }
 
-impl<E: Env> Receiver for Writer<'_, E> {
+impl Receiver for Writer<'_> {
     fn begin(&mut self, shape: Shape) {
         self.file.begin_key(self.key, self.expiry, shape);
     }
@@ -34,7 +34,7 @@ impl<E: Env> Receiver for Writer<'_, E> {
 ///
 /// # Errors
 /// Fails if reading the store or writing the file fails.
-pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
+pub fn save_commands(env: &Env, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
     let mut file = CommandFile::create_guarded(env, path, snapshot.export_guard.clone())?;
     snapshot.visit_libraries(&mut |library| file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", library]))?;
 

@@ -10,7 +10,6 @@ use crate::command::{Context, Databases, Failure, Plan};
 use crate::persistence::rdb::module::Field;
 use crate::persistence::value::{Kind, Piece, Shape};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 use sha2::{Digest as _, Sha256};
 
 /// A digest; all zeros for an empty value.
@@ -96,7 +95,7 @@ pub fn digest(snapshot: &DatabaseSnapshot) -> Result<Digest> {
 ///
 /// # Errors
 /// Fails if a store read fails.
-pub fn digest_value<E: Env>(databases: &Databases<E>, context: Context, db: usize, key: &[u8]) -> Result<Digest> {
+pub fn digest_value(databases: &Databases, context: Context, db: usize, key: &[u8]) -> Result<Digest> {
     let mut found = Digest::default();
     let result = databases.look(&mut Plan::new(), context, db, key, &mut |ctx, key| {
         found = value(ctx, key)?;

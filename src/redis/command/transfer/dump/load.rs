@@ -16,8 +16,8 @@ use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceR
 use crate::psync::{History, ReplicationId, StreamPosition};
 use aidb_engine::base::sorted_map::SortedMap;
 use aidb_engine::base::{Error, ErrorKind, Result, logging};
-use aidb_engine::env::{Disk, DiskFile, Env, OpenMode, memory_limit};
-use aidb_engine::planted;
+use aidb_env::planted;
+use aidb_env::{Env, OpenMode, hooks, memory_limit};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,9 +54,9 @@ enum Origin {
 }
 
 /// The state of a load.
-struct Loader<'d, E: Env> {
+struct Loader<'d> {
     /// One load per slot group, or `None` if the group is skipped. A standalone server has a single group.
-    parts: Vec<Option<Loading<'d, E>>>,
+    parts: Vec<Option<Loading<'d>>>,
     /// The number of databases per group.
     count: usize,
     origin: Origin,
@@ -105,13 +105,7 @@ struct Loader<'d, E: Env> {
 /// # Errors
 /// [`ErrorKind::Persistence`](aidb_engine::ErrorKind::Persistence) with the offset of the error in the file; or the store or
 /// the device fails. The databases are then unchanged.
-pub fn load<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
-    path: &Path,
-    context: Context,
-    progress: Progress<'_>,
-) -> Result<Loaded> {
+pub fn load(env: &Env, databases: &Databases, path: &Path, context: Context, progress: Progress<'_>) -> Result<Loaded> {
     let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)?.within(env) };
     read_file(env, &mut loader, path, progress)?;
     if let Some(id) = loader.stream {
@@ -138,9 +132,9 @@ pub enum Source<'s> {
 ///
 /// # Errors
 /// Same as [`load`]. Some groups may already hold data, so the caller must discard them all.
-pub fn load_parts<'d, E: Env>(
-    env: &E,
-    groups: impl IntoIterator<Item = &'d Databases<E>>,
+pub fn load_parts<'d>(
+    env: &Env,
+    groups: impl IntoIterator<Item = &'d Databases>,
     source: Source<'_>,
     context: Context,
     progress: Progress<'_>,
@@ -152,9 +146,9 @@ pub fn load_parts<'d, E: Env>(
 }
 
 /// Like [`load_parts`], but loads the keys that `read` produces.
-pub(crate) fn load_from<'d, E: Env>(
-    env: &impl Env,
-    groups: impl IntoIterator<Item = &'d Databases<E>>,
+pub(crate) fn load_from<'d>(
+    env: &Env,
+    groups: impl IntoIterator<Item = &'d Databases>,
     context: Context,
     read: impl FnOnce(&mut dyn Content) -> Result<()>,
 ) -> Result<Loaded> {
@@ -170,9 +164,9 @@ pub(crate) fn load_from<'d, E: Env>(
 ///
 /// # Errors
 /// Same as [`load`].
-pub fn load_if<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
+pub fn load_if(
+    env: &Env,
+    databases: &Databases,
     path: &Path,
     context: Context,
     progress: Progress<'_>,
@@ -186,9 +180,9 @@ pub fn load_if<E: Env>(
 ///
 /// # Errors
 /// Same as [`load`].
-pub fn reload_if<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
+pub fn reload_if(
+    env: &Env,
+    databases: &Databases,
     path: &Path,
     context: Context,
     may_differ: bool,
@@ -207,9 +201,9 @@ pub fn reload_if<E: Env>(
 }
 
 /// Loads a file alongside the current databases.
-fn read_file<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
+fn read_file(env: &Env, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
     let (file, end) = open(env, path)?;
-    if end < env.limit("rdb.parallel_bytes", PARALLEL_BYTES_MIN) {
+    if end < hooks::limit("rdb.parallel_bytes", PARALLEL_BYTES_MIN) {
         read_opened(&file, path, end, loader, progress)?;
         return Ok(());
     }
@@ -229,7 +223,7 @@ fn read_file<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: P
 ///
 /// # Errors
 /// Same as [`load`].
-pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, context: Context) -> Result<u64> {
+pub fn load_front(env: &Env, databases: &Databases, path: &Path, context: Context) -> Result<u64> {
     load_base(env, databases, path, context).map(|base| base.end)
 }
 
@@ -242,9 +236,9 @@ pub(in crate::command) struct LoadedBase {
 }
 
 /// Like [`load_front`], but also reports whether Redis 8 or later wrote the snapshot.
-pub(in crate::command) fn load_base<E: Env>(
-    env: &E,
-    databases: &Databases<E>,
+pub(in crate::command) fn load_base(
+    env: &Env,
+    databases: &Databases,
     path: &Path,
     context: Context,
 ) -> Result<LoadedBase> {
@@ -260,7 +254,7 @@ pub(in crate::command) fn load_base<E: Env>(
 }
 
 /// A master's snapshot that has been fully received but not yet installed.
-pub struct Received<'d, E: Env>(Loader<'d, E>);
+pub struct Received<'d>(Loader<'d>);
 
 /// Loads a snapshot alongside each slot group's current databases, skipping keys of groups that have none. `read`
 /// produces the snapshot on a separate thread, and its result is also returned. `tick` is called every few thousand
@@ -270,13 +264,13 @@ pub struct Received<'d, E: Env>(Loader<'d, E>);
 ///
 /// # Errors
 /// Same as [`load`]. Also fails if no group remains.
-pub fn receive<'d, E: Env, R: Send + 'static>(
-    env: &E,
-    groups: impl IntoIterator<Item = Option<&'d Databases<E>>>,
+pub fn receive<'d, R: Send + 'static>(
+    env: &Env,
+    groups: impl IntoIterator<Item = Option<&'d Databases>>,
     name: &Path,
     read: impl FnOnce(&mut dyn Content) -> Result<R> + Send + 'static,
     tick: &mut dyn FnMut(),
-) -> Result<(Received<'d, E>, R)> {
+) -> Result<(Received<'d>, R)> {
     let mut loader =
         Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })?.within(env) };
     let read = read_beside(env, name, read, &mut loader, tick)?;
@@ -284,7 +278,7 @@ pub fn receive<'d, E: Env, R: Send + 'static>(
     Ok((Received(loader), read))
 }
 
-impl<E: Env> Received<'_, E> {
+impl Received<'_> {
     /// Returns three key counts: loaded, present in the snapshot, and announced by the master.
     pub fn keys(&self) -> [u64; 3] {
         [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
@@ -310,25 +304,22 @@ impl<E: Env> Received<'_, E> {
     }
 }
 
-impl<'d, E: Env> Loader<'d, E> {
-    fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
-        let begin =
-            |databases: Option<&'d Databases<E>>| databases.map(|group| group.begin_loading(context)).transpose();
+impl<'d> Loader<'d> {
+    fn begin(groups: impl IntoIterator<Item = Option<&'d Databases>>, context: Context) -> Result<Loader<'d>> {
+        let begin = |databases: Option<&'d Databases>| databases.map(|group| group.begin_loading(context)).transpose();
         let groups: Vec<_> = groups.into_iter().collect();
         let settings = groups.iter().flatten().next().map(|databases| databases.module_settings());
         let budget = groups.iter().flatten().find_map(|databases| databases.store().memory_budget());
         let budget = budget.unwrap_or(u64::MAX);
-        let first = groups.iter().flatten().next().copied();
-        let limit = |name, usual| first.map_or(usual, |databases| databases.store().limit(name, usual));
         let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
         let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
         Ok(Loader {
             batch_bytes: if is_replicated {
-                limit("cmd.load_bytes", REPLICATED_BATCH_BYTES as u64) as usize
+                hooks::limit("cmd.load_bytes", REPLICATED_BATCH_BYTES as u64) as usize
             } else {
-                (budget / 32).min(limit("cmd.load_bytes", BATCH_BYTES as u64)) as usize
+                (budget / 32).min(hooks::limit("cmd.load_bytes", BATCH_BYTES as u64)) as usize
             },
-            import_bytes_max: import_bytes_max(limit),
+            import_bytes_max: import_bytes_max(),
             count: parts.iter().flatten().next().map_or(0, Loading::count),
             parts,
             origin: Origin::Detached,
@@ -354,7 +345,7 @@ impl<'d, E: Env> Loader<'d, E> {
     }
 
     /// Applies the container's memory limit. Converting and writing a value takes about three times its size.
-    fn within(self, env: &impl Env) -> Self {
+    fn within(self, env: &Env) -> Self {
         let value_bytes_max = memory_limit::container_bytes(env).and_then(|bytes| usize::try_from(bytes / 4).ok());
         Loader { value_bytes_max, ..self }
     }
@@ -402,7 +393,7 @@ impl<'d, E: Env> Loader<'d, E> {
     fn with_part<R: Default>(
         &mut self,
         part: usize,
-        work: impl FnOnce(&mut Loading<'d, E>) -> Result<R, PieceError>,
+        work: impl FnOnce(&mut Loading<'d>) -> Result<R, PieceError>,
     ) -> Result<R, PieceError> {
         let Some(loading) = &mut self.parts[part] else { return Ok(R::default()) };
         match work(loading) {
@@ -438,7 +429,7 @@ impl<'d, E: Env> Loader<'d, E> {
         }
 
         let seen = self.seen.entry(number).or_insert_with(|| SeenKeys::expecting(0));
-        let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(key).map_err(refusal)?.is_some());
+        let exists = |loading: &mut Loading<'_>| Ok(loading.ctx(db).header(key).map_err(refusal)?.is_some());
         if seen.add(key_hash(key)) && self.with_part(part, exists)? {
             return Err(PieceError::Wrong(format!("duplicate key {:?}", String::from_utf8_lossy(key))));
         }
@@ -470,13 +461,7 @@ impl<'d, E: Env> Loader<'d, E> {
     }
 }
 
-impl<E: Env> Loader<'_, E> {
-    /// Returns whether a planted bug is switched on.
-    #[inline(always)]
-    fn planted(&self, name: &'static str) -> bool {
-        E::HAS_PLANTED_BUGS && self.parts.iter().flatten().any(|part| part.planted(name))
-    }
-}
+impl Loader<'_> {}
 
 /// Returns whether a version of Redis, such as `8.0.1`, is 8 or later.
 fn is_redis_8(version: &[u8]) -> bool {
@@ -484,7 +469,7 @@ fn is_redis_8(version: &[u8]) -> bool {
     major.is_some_and(|major| major >= 8)
 }
 
-impl<E: Env> Content for Loader<'_, E> {
+impl Content for Loader<'_> {
     fn streams_strings(&self) -> bool {
         true
     }
@@ -514,7 +499,7 @@ impl<E: Env> Content for Loader<'_, E> {
             _ => {}
         }
 
-        planted!(self, "repl_stream_db_lost" => self.position.database = 0);
+        planted!("repl_stream_db_lost" => self.position.database = 0);
         if self.origin == Origin::File && self.stream.is_some() {
             self.now_ms = 0;
             for part in self.parts.iter_mut().flatten() {

@@ -226,7 +226,7 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
         return restore_module_value(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
     }
 
-    let bytes_max = import_bytes_max(|name, usual| ctx.tuning().internal_limit(name, usual));
+    let bytes_max = import_bytes_max();
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry).flushing_after(bytes_max);
     let mut stepped = Ok(());
     let read = rdb::read_payload_as(payload, true, &mut |piece| {

@@ -9,7 +9,7 @@ use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_dat
 use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::psync::{ReplicationId, StreamPosition};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use std::path::Path;
 
 /// A callback that receives the number of keys written so far. Returning an error aborts the save.
@@ -25,8 +25,8 @@ pub struct Saved {
 }
 
 /// Writes one key's value to an RDB file.
-struct Writer<'s, E: Env> {
-    saver: &'s mut Saver<E>,
+struct Writer<'s> {
+    saver: &'s mut Saver,
     key: &'s [u8],
     expiry: Option<u64>,
     used: KeyUse,
@@ -34,7 +34,7 @@ struct Writer<'s, E: Env> {
     has_fields: bool,
 }
 
-impl<E: Env> Receiver for Writer<'_, E> {
+impl Receiver for Writer<'_> {
     fn begin(&mut self, shape: Shape) {
         self.body = Some(self.saver.begin_key(self.key, self.expiry, self.used, shape));
     }
@@ -61,8 +61,8 @@ impl<E: Env> Receiver for Writer<'_, E> {
 ///
 /// # Errors
 /// Returns any error from the store, the file system or `progress`.
-pub fn save<E: Env>(
-    env: &E,
+pub fn save(
+    env: &Env,
     snapshots: &[DatabaseSnapshot],
     path: &Path,
     options: SaveOptions,
@@ -118,8 +118,8 @@ pub trait RemoteKeys {
 ///
 /// # Errors
 /// Returns any error from the store or `sink`.
-pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
-    let mut saver = Saver::<E>::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
+pub fn encode_keys(snapshots: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
+    let mut saver = Saver::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
     // The destination file has its own header.
     saver.out.clear();
     let keys = write_first_database(&mut saver, snapshots, &mut |_| Ok(()))?;
@@ -130,8 +130,8 @@ pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions,
 ///
 /// # Errors
 /// Same as [`save`]. Also fails if any `remote` source does.
-pub fn save_with_remote<E: Env>(
-    env: &E,
+pub fn save_with_remote(
+    env: &Env,
     (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
     path: &Path,
     options: SaveOptions,
@@ -142,13 +142,13 @@ pub fn save_with_remote<E: Env>(
 }
 
 /// Streams an RDB file, without a replication position, to `sink`. With `remote` keys, all keys are in database 0.
-pub(crate) fn save_to_sink<E: Env>(
-    env: &E,
+pub(crate) fn save_to_sink(
+    env: &Env,
     snapshots: &[DatabaseSnapshot],
     remote: &mut [Box<dyn RemoteKeys + Send>],
     sink: Sink,
 ) -> Result<Saved> {
-    let begin = |version| Saver::<E>::to_sink(sink, version, env.wall().millis() / 1000);
+    let begin = |version| Saver::to_sink(sink, version, env.wall().millis() / 1000);
     match remote.is_empty() {
         true => write(begin(version(snapshots, VERSION_CHECKED)?), snapshots, &mut |_| Ok(())),
         false => write_with_remote(
@@ -161,8 +161,8 @@ pub(crate) fn save_to_sink<E: Env>(
 }
 
 /// Writes both local and remote keys. `begin` creates the output for a given RDB version.
-fn write_with_remote<E: Env>(
-    begin: impl FnOnce(u16) -> Result<Saver<E>>,
+fn write_with_remote(
+    begin: impl FnOnce(u16) -> Result<Saver>,
     snapshots: &[DatabaseSnapshot],
     remote: &mut [Box<dyn RemoteKeys + Send>],
     progress: Progress<'_>,
@@ -190,11 +190,7 @@ fn write_with_remote<E: Env>(
 }
 
 /// Writes the keys in database 0, without a database header, and returns how many there were.
-fn write_first_database<E: Env>(
-    saver: &mut Saver<E>,
-    snapshots: &[DatabaseSnapshot],
-    progress: Progress<'_>,
-) -> Result<u64> {
+fn write_first_database(saver: &mut Saver, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<u64> {
     let mut keys = 0;
     for snapshot in snapshots {
         write_keys(saver, snapshot, 0, 0, &mut keys, &|_| (), progress)?;
@@ -206,7 +202,7 @@ fn write_first_database<E: Env>(
 ///
 /// # Errors
 /// Fails if reading the store or writing the file fails.
-pub fn save_front<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
+pub fn save_front(env: &Env, snapshot: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
     let snapshots = std::slice::from_ref(snapshot);
     write(create_file(env, snapshots, path, version(snapshots, VERSION_CHECKED)?)?, snapshots, &mut |_| Ok(()))
 }
@@ -225,7 +221,7 @@ pub struct SnapshotParts {
 ///
 /// # Errors
 /// Returns any error from the store or `sink`.
-pub fn save_for_replica<E: Env>(
+pub fn save_for_replica(
     snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,
     is_valkey: bool,
@@ -237,7 +233,7 @@ pub fn save_for_replica<E: Env>(
         VERSION_TIMED if is_valkey => VALKEY_VERSION,
         version => version,
     };
-    let mut saver = Saver::<E>::to_sink(sink, version, created_seconds);
+    let mut saver = Saver::to_sink(sink, version, created_seconds);
     put_about(&mut saver.out, "repl-stream-db", &position.database.to_string());
     put_about(&mut saver.out, "repl-id", &id.to_string());
     put_about(&mut saver.out, "repl-offset", &position.offset.to_string());
@@ -250,7 +246,7 @@ pub fn save_for_replica<E: Env>(
 }
 
 /// Creates the file for `snapshots`, which all come from the same engine.
-fn create_file<E: Env>(env: &E, snapshots: &[DatabaseSnapshot], path: &Path, version: u16) -> Result<Saver<E>> {
+fn create_file(env: &Env, snapshots: &[DatabaseSnapshot], path: &Path, version: u16) -> Result<Saver> {
     let guard = snapshots.first().map(|snapshot| snapshot.export_guard.clone());
     Saver::create(env, path, version, guard.unwrap_or_default())
 }
@@ -264,13 +260,13 @@ fn version(snapshots: &[DatabaseSnapshot], base_version: u16) -> Result<u16> {
     Ok(base_version)
 }
 
-fn write<E: Env>(mut saver: Saver<E>, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<Saved> {
+fn write(mut saver: Saver, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<Saved> {
     write_libraries(&mut saver, snapshots)?;
     let keys = write_databases(&mut saver, snapshots, progress)?;
     Ok(Saved { keys, bytes: saver.finish()? })
 }
 
-fn write_libraries<E: Env>(saver: &mut Saver<E>, snapshots: &[DatabaseSnapshot]) -> Result<()> {
+fn write_libraries(saver: &mut Saver, snapshots: &[DatabaseSnapshot]) -> Result<()> {
     for snapshot in snapshots {
         snapshot.visit_libraries(&mut |library| {
             put_library(&mut saver.out, library);
@@ -287,18 +283,14 @@ fn sizes(snapshots: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
 }
 
 /// Writes the keys in all databases and returns how many there were.
-fn write_databases<E: Env>(
-    saver: &mut Saver<E>,
-    snapshots: &[DatabaseSnapshot],
-    progress: Progress<'_>,
-) -> Result<u64> {
+fn write_databases(saver: &mut Saver, snapshots: &[DatabaseSnapshot], progress: Progress<'_>) -> Result<u64> {
     let mut keys = 0;
     let count = snapshots.first().map_or(0, |snapshot| snapshot.sizes().count());
     for db in 0..count {
         let (key_count, expires) = sizes(snapshots, db);
         let keys_before_db = keys;
         for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
-            let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, key_count, expires);
+            let begin = |saver: &mut Saver| put_database(&mut saver.out, db as u64, key_count, expires);
             write_keys(saver, snapshot, db, keys_before_db, &mut keys, &begin, progress)?;
         }
     }
@@ -308,13 +300,13 @@ fn write_databases<E: Env>(
 
 /// Writes a snapshot's keys in database `db`, incrementing `keys` for each. `keys_before_db` is the count when this
 /// database started, so that `begin` writes the database header only before its first key.
-fn write_keys<E: Env>(
-    saver: &mut Saver<E>,
+fn write_keys(
+    saver: &mut Saver,
     snapshot: &DatabaseSnapshot,
     db: usize,
     keys_before_db: u64,
     keys: &mut u64,
-    begin: &dyn Fn(&mut Saver<E>),
+    begin: &dyn Fn(&mut Saver),
     progress: Progress<'_>,
 ) -> Result<()> {
     const PROGRESS_KEYS: u64 = 1024;

@@ -6,15 +6,15 @@ use crate::command::db::{Context, Databases};
 use crate::command::store::{EngineStore, MemoryStore, Store};
 use crate::command::testing::split;
 use crate::resp::Protocol;
-use aidb_engine::env::{StdDisk, StdEnv, read_file, write_file_atomic};
-use aidb_engine::lsm::{Engine, Options, WriteBatch};
+use aidb_engine::lsm::{DB, Options, WriteBatch};
+use aidb_env::{Env, read_file, write_file_atomic};
 use std::path::Path;
 use std::sync::Arc;
 
 const NOW: Context = Context { now_ms: 1_000_000, seed: 7 };
 
 /// A test client that runs one request at a time.
-struct Client(Databases<StdEnv>);
+struct Client(Databases);
 
 impl Client {
     fn new(store: Arc<dyn Store>) -> Client {
@@ -22,7 +22,7 @@ impl Client {
     }
 
     fn memory() -> Client {
-        Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
+        Client::new(Arc::new(MemoryStore::new().in_place()))
     }
 
     fn bytes(&self, db: usize, args: &[&[u8]]) -> Vec<u8> {
@@ -94,11 +94,11 @@ impl Client {
 
     fn save(&self, path: &Path) -> super::Saved {
         let snapshot = self.0.freeze(NOW.now_ms).expect("freezes");
-        save(&StdEnv, &[snapshot], path, Default::default(), &mut |_| Ok(())).expect("saved")
+        save(&Env::current(), &[snapshot], path, Default::default(), &mut |_| Ok(())).expect("saved")
     }
 
     fn load(&self, path: &Path) -> aidb_engine::base::Result<super::Loaded> {
-        load(&StdEnv, &self.0, path, NOW, &mut |_, _| ())
+        load(&Env::current(), &self.0, path, NOW, &mut |_, _| ())
     }
 }
 
@@ -113,7 +113,7 @@ fn databases_round_trip_through_a_file() {
     assert_eq!(saved.keys, 13);
 
     // A load replaces the existing data in every database.
-    let engine = Engine::open(dir.path().join("data"), Options::default()).unwrap();
+    let engine = DB::open(dir.path().join("data"), Options::default()).unwrap();
     for other in [Client::memory(), Client::new(Arc::new(EngineStore::new(engine)))] {
         other.run(1, "set old value");
         other.run(2, "rpush other a");
@@ -139,7 +139,7 @@ fn a_snapshot_excludes_later_writes() {
     let snapshot = client.0.freeze(NOW.now_ms).unwrap();
     client.run(0, "flushall");
     client.run(0, "set string3 new");
-    save(&StdEnv, &[snapshot], &path, Default::default(), &mut |_| Ok(())).unwrap();
+    save(&Env::current(), &[snapshot], &path, Default::default(), &mut |_| Ok(())).unwrap();
     client.load(&path).unwrap();
     assert_eq!(client.contents(), expected);
     client.check();
@@ -152,11 +152,11 @@ fn a_failed_load_keeps_the_existing_data() {
     let client = Client::memory();
     client.fill();
     client.save(&path);
-    let file_bytes = read_file(&StdDisk, &path).unwrap();
+    let file_bytes = read_file(Env::current().disk(), &path).unwrap();
     client.run(0, "flushall");
     client.run(1, "set kept value");
     for end in (0..file_bytes.len() - 8).step_by(file_bytes.len() / 23) {
-        write_file_atomic(&StdDisk, &path, &file_bytes[..end]).unwrap();
+        write_file_atomic(Env::current().disk(), &path, &file_bytes[..end]).unwrap();
         let error = client.load(&path).unwrap_err();
         assert!(matches!(error.kind(), aidb_engine::ErrorKind::Persistence { .. }), "{error}");
         client.check();
@@ -176,12 +176,12 @@ fn duplicates_are_rejected() {
         (b"\x03\x01k\x02\x01a\x011\x01a\x012", "a sorted set has a member twice"),
         (b"\xfe\x03", "database 3 is out of range because only 3 exist"),
     ] {
-        write_file_atomic(&StdDisk, &path, &[b"REDIS0001", sections, b"\xff"].concat()).unwrap();
+        write_file_atomic(Env::current().disk(), &path, &[b"REDIS0001", sections, b"\xff"].concat()).unwrap();
         assert!(client.load(&path).unwrap_err().to_string().contains(message), "{message}");
     }
 
     // An empty list creates no key.
-    write_file_atomic(&StdDisk, &path, b"REDIS0001\x01\x01k\x00\xff").unwrap();
+    write_file_atomic(Env::current().disk(), &path, b"REDIS0001\x01\x01k\x00\xff").unwrap();
     assert_eq!(client.load(&path).unwrap().keys, 0);
     client.check();
 }

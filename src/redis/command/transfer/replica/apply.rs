@@ -24,7 +24,7 @@ use crate::command::transfer::noop_copy::NoopCopyFilter;
 use crate::command::types::string;
 use crate::resp::{Limits, Parser, ProtocolError};
 use aidb_engine::base::{Error, ErrorKind, Result};
-use aidb_engine::env::Env;
+use aidb_env::{Env, hooks};
 
 /// Maximum commands and bytes per batch. A transaction may exceed them.
 const BATCH_COMMANDS_MAX: u64 = 4096;
@@ -39,19 +39,19 @@ const UNPARSED_COPIES: usize = 3;
 const SINGLE_GROUP_HINT: &str = "create the cluster with --cluster-groups 1";
 
 /// Routes a replication stream to a connection's targets, and applies it in batches.
-pub struct StreamApplier<'d, E: Env> {
+pub struct StreamApplier<'d> {
     parser: Parser,
     commands_max: usize,
     /// Before this offset, each command or transaction is applied in a separate batch.
     unbatched_until: u64,
     noop_copies: NoopCopyFilter,
-    router: Router<'d, E>,
+    router: Router<'d>,
 }
 
 /// Passes commands to the followers of their groups.
-struct Router<'d, E: Env> {
+struct Router<'d> {
     /// Each group's follower, with its replication offset at the time of connecting.
-    followers: Vec<Option<(Follower<'d, E>, u64)>>,
+    followers: Vec<Option<(Follower<'d>, u64)>>,
     find: FindCommand,
     /// `None` without a target.
     settings: Option<&'d ModuleSettings>,
@@ -73,13 +73,13 @@ pub struct Applied {
     pub changes_functions: bool,
 }
 
-impl<'d, E: Env> StreamApplier<'d, E> {
+impl<'d> StreamApplier<'d> {
     /// Creates an applier that starts at the earliest position among `targets`. `groups` is the total number of slot
     /// groups, and `find` looks up command handlers.
     ///
     /// # Errors
     /// Fails on a storage error, or if a target has no position.
-    pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
+    pub fn new(env: &Env, groups: usize, targets: &[Target<'d>], find: FindCommand) -> Result<StreamApplier<'d>> {
         let followers = (0..groups).map(|_| None).collect();
         let settings = targets.first().map(|target| target.databases.module_settings());
         let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0, ends_with_function: false };
@@ -95,7 +95,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         }
 
         let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
-        let commands_max = env.limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
+        let commands_max = hooks::limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
         Ok(StreamApplier { parser, commands_max, unbatched_until: 0, noop_copies: NoopCopyFilter::default(), router })
     }
 
@@ -231,15 +231,15 @@ fn parse_batch(parser: &mut Parser, buffer: &mut [u8], commands_max: usize) -> R
     Ok(())
 }
 
-impl<'d, E: Env> Router<'d, E> {
+impl<'d> Router<'d> {
     /// Lists the followers whose positions the stream has reached.
-    fn active_followers(&mut self) -> impl Iterator<Item = &mut Follower<'d, E>> {
+    fn active_followers(&mut self) -> impl Iterator<Item = &mut Follower<'d>> {
         let offset = self.offset;
         self.followers.iter_mut().flatten().filter(move |(_, from)| *from <= offset).map(|(follower, _)| follower)
     }
 
     /// Returns the follower of a group, if the stream has reached its position.
-    fn follower(&mut self, group: usize) -> Option<&mut Follower<'d, E>> {
+    fn follower(&mut self, group: usize) -> Option<&mut Follower<'d>> {
         let (follower, from) = self.followers[group].as_mut()?;
         (*from <= self.offset).then_some(follower)
     }

@@ -7,7 +7,7 @@ use crate::persistence::value::Content;
 use crate::psync::History;
 use crate::psync::handshake::{ID_BYTES, SnapshotEnd};
 use aidb_engine::base::{Error, Result, logging};
-use aidb_engine::env::Env;
+use aidb_env::Env;
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;
@@ -73,9 +73,9 @@ impl ReceiveBuffer {
 /// # Errors
 /// Fails on a store error, or if the snapshot is corrupt, truncated or contains data that the targets cannot hold. Each
 /// target is left with either its old data or the new data.
-pub fn load_copy<E: Env>(
-    env: &E,
-    (groups, targets): (usize, &mut Vec<Target<'_, E>>),
+pub fn load_copy(
+    env: &Env,
+    (groups, targets): (usize, &mut Vec<Target<'_>>),
     AnnouncedCopy { history, offset, end }: AnnouncedCopy,
     read_more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
     tick: &mut dyn FnMut(),

@@ -27,17 +27,16 @@ pub use copy::{AnnouncedCopy, LoadedCopy, load_copy};
 use crate::command::Databases;
 use crate::psync::{History, ReplicationId, StreamPosition};
 use aidb_engine::base::Result;
-use aidb_engine::env::Env;
 
 /// Handles a replicated command that does not affect a target's data. An error explains why it cannot be executed.
 pub type TakeOther<'o> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'o;
 
 /// Databases that a replication connection writes to.
-pub struct Target<'d, E: Env> {
+pub struct Target<'d> {
     /// The slot group; 0 outside a cluster.
     pub group: usize,
     /// The databases.
-    pub databases: &'d Databases<E>,
+    pub databases: &'d Databases,
     /// The replication term for this connection. Nothing is written to the databases once it ends.
     pub term: u64,
 }
@@ -47,7 +46,7 @@ pub struct Target<'d, E: Env> {
 ///
 /// # Errors
 /// Fails if a store read fails.
-pub fn common_state<E: Env>(targets: &mut Vec<Target<'_, E>>) -> Result<Option<(StreamPosition, History)>> {
+pub fn common_state(targets: &mut Vec<Target<'_>>) -> Result<Option<(StreamPosition, History)>> {
     let states = targets.iter().map(|target| target.databases.stream_state()).collect::<Result<Vec<_>>>()?;
     let ids: Vec<_> = states.iter().map(|state| state.as_ref().map(|(_, history)| history.id)).collect();
     let mut is_on_same_stream = ids.iter().map(|id| *id == ids[0]);
@@ -68,8 +67,8 @@ pub fn wanted((position, history): &(StreamPosition, History)) -> (String, u64) 
 ///
 /// # Errors
 /// Returns any error from the store.
-pub fn go_on<E: Env>(
-    targets: &mut Vec<Target<'_, E>>,
+pub fn go_on(
+    targets: &mut Vec<Target<'_>>,
     (position, mut history): (StreamPosition, History),
     id: Option<ReplicationId>,
 ) -> Result<()> {

@@ -7,7 +7,7 @@ use crate::command::testing::{called, execute, split};
 use crate::command::{Context, MemoryStore, Plan, find_command};
 use crate::persistence::append_only::format::put_command;
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use std::sync::{Arc, OnceLock};
 
 const GROUPS: usize = 2;
@@ -15,12 +15,12 @@ const ID: ReplicationId = ReplicationId([1; 20]);
 
 /// Returns groups that follow a master, each at offset 0 of the stream [`ID`]. Key `b` belongs to the first, and `a` to
 /// the second.
-fn groups() -> Vec<Databases<StdEnv>> {
+fn groups() -> Vec<Databases> {
     assert_eq!([b"b", b"a"].map(|key| part_of(slot(key), GROUPS)), [0, 1]);
     let common = Arc::<Common>::default();
     let master = Some(("master".to_owned(), 1));
     let open = |group| {
-        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
+        let store = Arc::new(MemoryStore::new().in_place());
         let databases = Databases::open_part(store, 1, common.clone(), slots_of(group, GROUPS)).unwrap();
         assert!(databases.obey(0, 1, master.as_ref()).unwrap().is_some());
         let history = History { master: master.clone(), ..History::new(ID) };
@@ -30,23 +30,23 @@ fn groups() -> Vec<Databases<StdEnv>> {
     (0..GROUPS).map(open).collect()
 }
 
-fn targets<'d>(groups: &'d [Databases<StdEnv>], chosen: &[usize]) -> Vec<Target<'d, StdEnv>> {
+fn targets<'d>(groups: &'d [Databases], chosen: &[usize]) -> Vec<Target<'d>> {
     let target = |group: &usize| Target { group: *group, databases: &groups[*group], term: groups[*group].term() };
     chosen.iter().map(target).collect()
 }
 
 /// Applies a stream starting at the targets' position, and returns the non-data commands in it.
-fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
+fn apply(targets: &[Target<'_>], requests: &str) -> Result<Vec<String>, String> {
     apply_with_groups(GROUPS, targets, requests)
 }
 
-fn apply_with_groups(groups: usize, targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
+fn apply_with_groups(groups: usize, targets: &[Target<'_>], requests: &str) -> Result<Vec<String>, String> {
     let mut stream = Vec::new();
     for request in requests.split(';') {
         put_command(&mut stream, &request.split(' ').collect::<Vec<_>>());
     }
 
-    let mut applier = StreamApplier::new(&StdEnv, groups, targets, find_command).unwrap();
+    let mut applier = StreamApplier::new(&Env::current(), groups, targets, find_command).unwrap();
     stream.drain(..applier.offset() as usize);
     let mut others = Vec::new();
     let mut other = |args: &[&[u8]]| {
@@ -63,17 +63,17 @@ fn apply_with_groups(groups: usize, targets: &[Target<'_, StdEnv>], requests: &s
     Ok(others)
 }
 
-fn query(databases: &Databases<StdEnv>, request: &str) -> String {
+fn query(databases: &Databases, request: &str) -> String {
     let reply = databases.reply_to(Context::default(), 0, Protocol::Resp2, &split(request));
     String::from_utf8_lossy(&reply).trim_end().rsplit('\n').next().unwrap().to_owned()
 }
 
-fn values(groups: &[Databases<StdEnv>]) -> [String; 2] {
+fn values(groups: &[Databases]) -> [String; 2] {
     [query(&groups[0], "GET b"), query(&groups[1], "GET a")]
 }
 
 /// Blocks a client, and returns the cell that will receive its reply.
-fn block(databases: &Databases<StdEnv>, request: &str) -> Arc<OnceLock<String>> {
+fn block(databases: &Databases, request: &str) -> Arc<OnceLock<String>> {
     let args = split(request);
     let spec = called(&args).unwrap();
     let mut plan = Plan::new();
@@ -168,7 +168,7 @@ fn group_that_is_ahead_asks_for_itself_when_the_id_changes() {
     let groups = groups();
     apply(&targets(&groups, &[0, 1]), "INCR a").unwrap();
     apply(&targets(&groups, &[0]), "INCR a;INCR b").unwrap();
-    let group_ids = |targets: &[Target<'_, StdEnv>]| targets.iter().map(|target| target.group).collect::<Vec<_>>();
+    let group_ids = |targets: &[Target<'_>]| targets.iter().map(|target| target.group).collect::<Vec<_>>();
     for (id, kept) in [(ID, &[0, 1][..]), (ReplicationId([2; 20]), &[1])] {
         let mut targets = targets(&groups, &[0, 1]);
         let state = common_state(&mut targets).unwrap().unwrap();
@@ -235,9 +235,9 @@ fn a_stream_continues_only_if_it_has_every_write() {
     for (cluster, term, last_write_term, continues) in
         [(7, 3, 3, true), (7, 4, 2, true), (7, 4, 3, false), (8, 3, 2, false)]
     {
-        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
+        let store = Arc::new(MemoryStore::new().in_place());
         let elect = |current: ClusterTerm| {
-            let databases = Databases::<StdEnv>::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
+            let databases = Databases::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
             databases.stream_in_cluster(crate::command::db::propagation::cluster_stream::ClusterStream {
                 current_term: Box::new(move || current),
                 last_write_term: Box::new(move || last_write_term),

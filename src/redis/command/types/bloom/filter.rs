@@ -11,7 +11,7 @@ use crate::command::types::hyperloglog::murmur64;
 use crate::command::{Ctx, Failure, Outcome};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -123,7 +123,7 @@ impl BloomFilter {
         if self.chain.options == FIXED {
             return Err(data_errors::BLOOM_FULL);
         }
-        planted!(ctx, "cmd_bloom_never_grows" => return Ok(()));
+        planted!("cmd_bloom_never_grows" => return Ok(()));
         if self.chain.layers.len() >= LAYERS_MAX {
             return Err(TOO_LARGE);
         }

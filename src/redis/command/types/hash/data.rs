@@ -10,7 +10,7 @@ use crate::command::model::limits::Limit;
 use crate::command::types::member_table::format::Cell;
 use crate::command::types::member_table::{MemberChange, Table};
 use crate::command::{Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::ops::{Deref, DerefMut};
 
 /// An open hash. A command first changes fields, then records the event, and then [saves](Hash::save) the hash.
@@ -130,7 +130,7 @@ pub(super) fn read_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<
 /// [Loads](Table::load) a hash's table, removing or hiding any expired fields. Returns whether the key exists.
 fn load<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], table: &mut Table<'k>, may_hide: bool) -> Result<bool, Failure> {
     let exists = table.load(ctx)?;
-    planted!(ctx, "cmd_due_field_shown" => return Ok(exists));
+    planted!("cmd_due_field_shown" => return Ok(exists));
     if table.header().fields.is_none_or(|next| next > ctx.now_ms) {
         return Ok(exists);
     }

@@ -14,7 +14,7 @@ use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::cmp::Reverse;
 
 #[rustfmt::skip]
@@ -281,7 +281,7 @@ fn trim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     edit_arrays(ctx, args[1], path, &[], out, &|document, array| {
         let len = document.len(array)?;
         let end = if start < len as i64 { len.min(nearest(stop, len) + 1) } else { 0 };
-        planted!(document.ctx(), "cmd_json_trim_excludes_stop" => let end = end.saturating_sub(1));
+        planted!("cmd_json_trim_excludes_stop" => let end = end.saturating_sub(1));
         let first = nearest(start, len).min(end);
         for removed in [end..len, 0..first] {
             if !removed.is_empty() {

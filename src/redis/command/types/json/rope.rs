@@ -21,7 +21,7 @@ use super::text;
 use crate::command::db::Use;
 use crate::command::{Ctx, Failure, Outcome};
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
@@ -155,7 +155,7 @@ pub(super) struct Rope<'r, 'c> {
 
 impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn new(ctx: &'r Ctx<'c>, stored: StoredText) -> Result<Rope<'r, 'c>, Failure> {
-        let sizes = PartSizes::of(ctx);
+        let sizes = PartSizes::of();
         let mut parts = None;
         let mut total = Summary::default();
         let pages = match stored {
@@ -452,7 +452,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         if leaves.len() > 2 * sizes.page_leaves {
             let pages = paginate(leaves.split_off(next.max(sizes.page_leaves)), sizes);
             let next = at.page as usize + 1;
-            planted!(self.ctx, "cmd_json_split_page_misplaced" => let next = self.pages.len());
+            planted!("cmd_json_split_page_misplaced" => let next = self.pages.len());
             self.pages.splice(next..next, pages);
         }
         Ok(())

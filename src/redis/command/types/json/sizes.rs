@@ -4,7 +4,7 @@
 //! object. Finding a member scans that index, which takes one read per 256 KiB of object.
 
 use super::format::{LEAF_BYTES, PAGE_LEAVES};
-use crate::command::Ctx;
+use aidb_env::hooks;
 
 /// The sizes of new leaves and pages. Readers accept any sizes, so the simulator lowers them.
 #[derive(Clone, Copy)]
@@ -14,10 +14,10 @@ pub(super) struct PartSizes {
 }
 
 impl PartSizes {
-    pub(super) fn of(ctx: &Ctx<'_>) -> PartSizes {
+    pub(super) fn of() -> PartSizes {
         PartSizes {
-            leaf_bytes: ctx.tuning().internal_limit("cmd.json_leaf_bytes", LEAF_BYTES as u64).max(32) as usize,
-            page_leaves: ctx.tuning().internal_limit("cmd.json_page_leaves", PAGE_LEAVES as u64).max(2) as usize,
+            leaf_bytes: hooks::limit("cmd.json_leaf_bytes", LEAF_BYTES as u64).max(32) as usize,
+            page_leaves: hooks::limit("cmd.json_page_leaves", PAGE_LEAVES as u64).max(2) as usize,
         }
     }
 

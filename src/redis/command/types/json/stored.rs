@@ -12,7 +12,7 @@ use crate::command::types::string::{self, Text};
 use crate::command::{Ctx, Failure, Outcome};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -124,7 +124,7 @@ impl Parts {
 
     /// Writes the whole tokens in `text` as new pages, and adds their links to `pages`.
     pub(super) fn append(&mut self, ctx: &mut Ctx<'_>, text: &[u8], pages: &mut Vec<Link>) -> Outcome {
-        let sizes = PartSizes::of(ctx);
+        let sizes = PartSizes::of();
         let mut texts = cut(text, sizes.leaf_bytes).peekable();
         while texts.peek().is_some() {
             let mut leaves = Vec::with_capacity(sizes.page_leaves);
@@ -226,9 +226,9 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
             (None, false, None)
         }
     };
-    planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
+    planted!("cmd_json_edit_drops_expiry" => let expiry = None);
 
-    let sizes = PartSizes::of(ctx);
+    let sizes = PartSizes::of();
     if text.len() <= sizes.record_bytes_max() {
         // Every value takes at least one byte, so shorter text cannot exceed the value limit.
         if text.len() >= text::VALUES_MAX {
@@ -252,9 +252,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     let mut pages = Vec::new();
     parts.append(ctx, text, &mut pages)?;
 
-    if old_parts.numbers
-        > parts.numbers + ctx.tuning().internal_limit("cmd.json_parts_deleted", SINGLE_DELETES_MAX.into()) as u32
-    {
+    if old_parts.numbers > parts.numbers + hooks::limit("cmd.json_parts_deleted", SINGLE_DELETES_MAX.into()) as u32 {
         let low = parts.key(ctx, parts.numbers);
         let high = parts.key(ctx, old_parts.numbers);
         ctx.delete_elements(&low, &high);

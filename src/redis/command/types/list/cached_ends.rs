@@ -10,7 +10,7 @@
 use super::counts::StretchCount;
 use super::span::End;
 use crate::command::db::{Companion, Ctx};
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::VecDeque;
 
 /// Maximum elements and bytes cached per end.
@@ -64,7 +64,7 @@ impl CachedEnds {
 
     /// Invalidates the cached elements of list `id` before a change that the cache does not track.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
-        planted!(ctx, "cmd_list_end_stale" => return);
+        planted!("cmd_list_end_stale" => return);
         if let Some(mut cached) = CachedEnds::take(ctx, id).filter(|cached| cached.counts.is_some()) {
             cached.ends = Default::default();
             cached.keep(ctx, id);

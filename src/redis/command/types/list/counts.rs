@@ -16,7 +16,7 @@ use super::format::{ElementPosition, decode_count, encode_count, parse_count, pu
 use super::span::{End, Span};
 use crate::command::db::{Ctx, damaged};
 use crate::command::{Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
@@ -47,8 +47,8 @@ impl ElementPosition {
 
 impl Span {
     /// Returns the maximum length of a new fraction.
-    fn fraction_bytes(&self, ctx: &Ctx<'_>) -> u32 {
-        ctx.tuning().internal_limit("cmd.fraction_bytes", self.limits.fraction.into()) as u32
+    fn fraction_bytes(&self) -> u32 {
+        hooks::limit("cmd.fraction_bytes", self.limits.fraction.into()) as u32
     }
 
     fn count_key(&self, ctx: &Ctx<'_>, stretch: u64) -> Vec<u8> {
@@ -66,7 +66,7 @@ impl Span {
     pub(super) fn put_count(&self, ctx: &mut Ctx<'_>, stretch: u64, count: u64) {
         let raw = self.count_key(ctx, stretch);
         ctx.put_element(&raw, encode_count(count));
-        planted!(ctx, "cmd_cached_count_stale" => return);
+        planted!("cmd_cached_count_stale" => return);
         CachedEnds::change_counts(ctx, self.id, |counts| {
             match counts.binary_search_by_key(&stretch, |(stretch, _)| *stretch) {
                 Ok(at) => counts[at].1 = count,
@@ -81,7 +81,7 @@ impl Span {
             return Ok(());
         }
         let (low, high) = (self.count_key(ctx, from), self.count_key(ctx, to));
-        if u64::from(count) > ctx.tuning().internal_limit("cmd.counts_deleted", self.limits.singles) {
+        if u64::from(count) > hooks::limit("cmd.counts_deleted", self.limits.singles) {
             ctx.delete_elements(&low, &high);
         } else {
             ctx.editor().delete_singly(&low, &high, count as usize)?;
@@ -139,7 +139,7 @@ impl Span {
     pub(super) fn seek(&self, ctx: &mut Ctx<'_>, index: u64) -> Result<ElementPosition, Failure> {
         let (end, distance) = self.nearer_end(index);
         let passed = u64::from(self.uneven).min(distance.div_ceil(self.limits.stretch));
-        if passed == 0 || passed < ctx.tuning().internal_limit("cmd.walked_counts", WALKED_COUNTS_MAX) {
+        if passed == 0 || passed < hooks::limit("cmd.walked_counts", WALKED_COUNTS_MAX) {
             return Ok(self.locate(ctx, index)?.location);
         }
 
@@ -257,7 +257,7 @@ impl Span {
         let location = loop {
             let low = self.locate(ctx, index - 1)?.location;
             let high = self.locate(ctx, index)?.location;
-            match between(low, high, pivot, self.fraction_bytes(ctx)) {
+            match between(low, high, pivot, self.fraction_bytes()) {
                 Some(location) => break location,
                 None => self.respace(ctx, low.position / self.limits.stretch)?,
             }
@@ -283,7 +283,7 @@ impl Span {
         })?;
         self.delete_at(ctx, &locations);
         let per_position = (items.len() as u64).div_ceil(high - low + 1);
-        let unused_bits = 128 - 8 * self.fraction_bytes(ctx);
+        let unused_bits = 128 - 8 * self.fraction_bytes();
         let gap = (u128::MAX >> unused_bits) / u128::from(per_position);
         let mut position = low;
         for (number, item) in (0..).zip(items) {

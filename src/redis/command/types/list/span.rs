@@ -13,7 +13,7 @@ use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
 use crate::command::db::{Ctx, ElementCursor, damaged};
 use crate::command::{Failure, Outcome};
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::ops::ControlFlow;
 
 /// An end of a list.
@@ -91,7 +91,7 @@ impl Span {
             && let Some(count) = self.count(ctx, stretch)?
         {
             let count = count + 1;
-            planted!(ctx, "cmd_stretch_miscounted" => let count = count - 1);
+            planted!("cmd_stretch_miscounted" => let count = count - 1);
             self.put_count(ctx, stretch, count);
         }
 
@@ -218,7 +218,7 @@ impl Span {
     /// Deletes the `count` elements in `low..high`. If their positions are consecutive, `even` is the first position,
     /// which avoids a scan.
     fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
-        if count > 1 && count > ctx.tuning().internal_limit("cmd.items_deleted", self.limits.singles) {
+        if count > 1 && count > hooks::limit("cmd.items_deleted", self.limits.singles) {
             ctx.delete_elements(low, high);
         } else if let Some(first) = even {
             for position in first..first + count {

@@ -40,6 +40,7 @@ use crate::command::db::{Ctx, Use, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
+use aidb_env::hooks;
 use std::ops::{ControlFlow, Range};
 
 /// A table is rewritten when the removed members outnumber the remaining ones by this factor, plus a constant.
@@ -309,8 +310,7 @@ impl<'k> Table<'k> {
 
         if let Some((_, size)) = self.header.split
             && size <= REWRITE_MEMBERS_MAX
-            && u64::from(self.removed)
-                > REWRITE_FACTOR * size + ctx.tuning().internal_limit("cmd.hashed_worn", REWRITE_SLACK)
+            && u64::from(self.removed) > REWRITE_FACTOR * size + hooks::limit("cmd.hashed_worn", REWRITE_SLACK)
         {
             self.rewrite(ctx)?;
         }
@@ -641,7 +641,7 @@ impl<'k> Table<'k> {
             self.resize(-1);
         }
 
-        if expired.len() as u64 > ctx.tuning().internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
+        if expired.len() as u64 > hooks::limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
             ctx.delete_elements(&low, &[expired.get(expired.len() - 1), &[0]].concat());
         } else {
             for raw in expired.iter() {

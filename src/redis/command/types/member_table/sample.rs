@@ -17,7 +17,7 @@ use crate::command::db::{Companion, Ctx, Use};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::types::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::collections::BTreeSet;
 
 /// Average member count of the largest hash range.
@@ -202,13 +202,13 @@ impl Table<'_> {
 
     /// Returns a sample with at least one member.
     fn sample(&self, ctx: &mut Ctx<'_>, id: u64, rng: &mut PickRng) -> Result<Box<Sample>, Failure> {
-        let is_valid = |sample: &Sample, ctx: &Ctx<'_>| {
-            planted!(ctx, "cmd_sample_stale" => return true);
+        let is_valid = |sample: &Sample| {
+            planted!("cmd_sample_stale" => return true);
             // A saturated counter cannot detect removals.
             sample.removed == self.removed && self.removed < u32::MAX
         };
         let mut sample = match ctx.companions().take::<Sample>(id) {
-            Some(sample) if is_valid(&sample, ctx) => sample,
+            Some(sample) if is_valid(&sample) => sample,
             _ => Box::default(),
         };
         if sample.is_exhausted() {

@@ -20,7 +20,7 @@ use crate::command::model::format::{Header, element_prefix};
 use crate::command::{Failure, Outcome};
 use aidb_engine::base::Result;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 
 /// Maximum size of the recent patches. Every change rewrites them, so it writes half this much on average.
 const RECENT_BYTES_MAX: u64 = 256;
@@ -105,7 +105,7 @@ impl Detached {
         items: &[u8],
         members: u64,
     ) -> Outcome {
-        planted!(ctx, "cmd_patch_forgotten" => let changes = &changes[..0]);
+        planted!("cmd_patch_forgotten" => let changes = &changes[..0]);
         let before = decode(&self.payload)?;
         let mut recent = Patches::of(before.recent);
         for change in changes {
@@ -117,10 +117,10 @@ impl Detached {
             DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };
 
         // Accept twice the cost if folding now avoids creating the older patch level at all.
-        let fold_bytes_per_change = ctx.tuning().internal_limit("cmd.fold_share_bytes", FOLD_BYTES_PER_CHANGE)
-            * if after.has_older { 1 } else { 2 };
+        let fold_bytes_per_change =
+            hooks::limit("cmd.fold_share_bytes", FOLD_BYTES_PER_CHANGE) * if after.has_older { 1 } else { 2 };
         let is_fold_cheap = items.len() as u64 <= fold_bytes_per_change * after.changes;
-        let is_full = recent.len() as u64 > ctx.tuning().internal_limit("cmd.patch_bytes", RECENT_BYTES_MAX);
+        let is_full = recent.len() as u64 > hooks::limit("cmd.patch_bytes", RECENT_BYTES_MAX);
         let needs_merge = is_full || after.has_older && is_fold_cheap;
         if !needs_merge {
             return put_record(ctx, key, header, self.id, after);
@@ -129,7 +129,7 @@ impl Detached {
         let prefix = ctx.element_prefix(self.id);
         if !is_fold_cheap {
             let older = self.older.as_deref().unwrap_or_default();
-            planted!(ctx, "cmd_older_patches_forgotten" => let older = &older[..0]);
+            planted!("cmd_older_patches_forgotten" => let older = &older[..0]);
             let mut older = Patches::of(older);
             older.add_stored(&recent);
             let older = older.encode(items);

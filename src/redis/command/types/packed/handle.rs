@@ -25,7 +25,7 @@ use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use aidb_engine::base::Result;
 use aidb_engine::base::hash::hash64;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -320,7 +320,7 @@ impl PackedItems {
     }
 
     fn require_feature(&self, ctx: &mut Ctx<'_>) -> Outcome {
-        planted!(ctx, "cmd_patches_skip_gate" => return Ok(()));
+        planted!("cmd_patches_skip_gate" => return Ok(()));
         if self.has_feature_marker { Ok(()) } else { Feature::EDITED_COLLECTIONS.require(ctx) }
     }
 }

@@ -26,6 +26,7 @@ use crate::command::Failure;
 use crate::command::db::{Ctx, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use aidb_engine::base::coding::{Decoder, put_slice};
+use aidb_env::hooks;
 
 /// Collections within these item and byte limits are always packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;
@@ -59,7 +60,7 @@ pub(super) fn extra_items_per_member(header: &Header) -> usize {
 #[inline]
 pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl FnOnce() -> u64) -> bool {
     let default_limit = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
-    encoding != Encoding::Raw && bytes as u64 <= ctx.tuning().internal_limit("cmd.small_bytes", default_limit)
+    encoding != Encoding::Raw && bytes as u64 <= hooks::limit("cmd.small_bytes", default_limit)
         || bytes <= BYTES_MAX && len() <= ITEMS_MAX as u64
 }
 

@@ -16,7 +16,7 @@ use super::logged::GroupChanges;
 use crate::command::db::features::Feature;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::{Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -90,7 +90,7 @@ impl<'g> Group<'g> {
     pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let removed = u64::from(self.head.removed);
         let pending = self.head.pending;
-        let tombstone_slack = ctx.tuning().internal_limit("cmd.group_removed", TOMBSTONE_SLACK);
+        let tombstone_slack = hooks::limit("cmd.group_removed", TOMBSTONE_SLACK);
         if removed > 4 * pending + tombstone_slack && pending <= REWRITTEN_MAX {
             self.begin_round(ctx)?;
         }
@@ -115,7 +115,7 @@ impl<'g> Group<'g> {
 
         self.head.round = next;
         self.head.removed = 0;
-        planted!(ctx, "cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
+        planted!("cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
         for (id, pending) in left {
             if let Some(owner) = pending.owner() {
                 let number = self.consumer(ctx, owner)?.ok_or_else(missing_consumer)?.number;
@@ -190,7 +190,7 @@ impl<'g> Group<'g> {
             }
             let mut next = Some(Id::MIN);
             while let Some(from) = next {
-                let batch_len = ctx.tuning().internal_limit("cmd.pending_batch", REMOVAL_BATCH_LEN);
+                let batch_len = hooks::limit("cmd.pending_batch", REMOVAL_BATCH_LEN);
                 let ids = self.owned(ctx, &consumer, from, Some(batch_len))?;
                 for id in &ids {
                     ctx.delete_element(&self.keys.pending(&self.head, *id));

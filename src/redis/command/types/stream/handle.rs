@@ -13,6 +13,7 @@ use crate::command::db::{Ctx, ElementCursor, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use aidb_engine::lsm::Value;
+use aidb_env::hooks;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
@@ -269,7 +270,7 @@ impl<'k> Stream<'k> {
         let mut downward = None;
         let mut point_deletes = Vec::new();
         let mut first = None;
-        let point_deletes_max = ctx.tuning().internal_limit("cmd.entries_deleted", POINT_DELETES_MAX) as usize;
+        let point_deletes_max = hooks::limit("cmd.entries_deleted", POINT_DELETES_MAX) as usize;
         for number in 0..self.len {
             let Some((raw, _)) = upward.next()? else { return Err(missing_entries()) };
             let id = id_of(raw)?;

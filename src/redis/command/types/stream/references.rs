@@ -14,7 +14,7 @@ use crate::command::model::propagation::words;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -184,7 +184,7 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
         ctx.count_changes(u64::from(group.is_some()));
 
         let is_unread = groups.have_unread(id);
-        planted!(ctx, "cmd_xdelex_ignores_unread" => let is_unread = false);
+        planted!("cmd_xdelex_ignores_unread" => let is_unread = false);
         match references {
             References::Respect if is_unread || groups.have_pending(ctx, id)? => {
                 out.integer(STILL_REFERENCED);

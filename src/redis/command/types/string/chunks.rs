@@ -15,7 +15,7 @@ use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use aidb_engine::lsm::Value;
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::ops::ControlFlow;
 
 /// Receives the next bytes of a string, and returns whether to continue.
@@ -289,8 +289,7 @@ impl Chunks {
         }
         self.patches.replace(at..end, bytes);
 
-        let budget = budget_bytes(spread, bytes.len())
-            .min(ctx.tuning().internal_limit("cmd.string_patch_bytes", PATCHES_BYTES_MAX));
+        let budget = budget_bytes(spread, bytes.len()).min(hooks::limit("cmd.string_patch_bytes", PATCHES_BYTES_MAX));
         while self.patches.encoded().len() as u64 > budget {
             self.fold(ctx)?;
         }
@@ -317,7 +316,7 @@ impl Chunks {
     fn write_through(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
         let replaced = at..at + bytes.len() as u64;
         self.prepare_edit(ctx, replaced.end)?;
-        planted!(ctx, "cmd_string_patch_stale" => let replaced = if bytes.len() >= WIDE_BYTES { 0..0 } else { replaced });
+        planted!("cmd_string_patch_stale" => let replaced = if bytes.len() >= WIDE_BYTES { 0..0 } else { replaced });
         self.patches.replace(replaced, &[]);
         self.write_chunks(ctx, at, bytes)
     }
@@ -391,7 +390,7 @@ impl Chunks {
 
     /// Deletes the chunks numbered `from..to`.
     fn delete(&self, ctx: &mut Ctx<'_>, from: u32, to: u32) {
-        if u64::from(to.saturating_sub(from)) > ctx.tuning().internal_limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
+        if u64::from(to.saturating_sub(from)) > hooks::limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
             ctx.delete_elements(&low, &high);
         } else {

@@ -11,6 +11,7 @@ use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::long_double::LongDouble;
 use crate::command::{Failure, Outcome};
 use aidb_engine::base::Result;
+use aidb_env::hooks;
 
 /// Unedited strings up to this length stay in their record when its header changes.
 const DETACH_BYTES_MIN: usize = 1024;
@@ -51,8 +52,7 @@ impl<'k> ChunkWriter<'k> {
         len: usize,
     ) -> Result<ChunkWriter<'k>, Failure> {
         // A detached string is always one wide chunk.
-        let wide_bytes_max =
-            ctx.tuning().internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
+        let wide_bytes_max = hooks::limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
         let layout = if len as u64 <= wide_bytes_max {
             Feature::WIDE_PIECES.require(ctx)?;
             ChunkLayout::Wide

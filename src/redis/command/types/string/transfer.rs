@@ -8,6 +8,7 @@ use crate::command::model::format::Encoding;
 use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
+use aidb_env::hooks;
 use std::ops::ControlFlow;
 
 /// The most bytes of a string that are held in memory. A longer one is transferred in pieces of this size.
@@ -70,7 +71,7 @@ impl Importer for TextImporter {
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         // Whole pieces end at chunk boundaries, so no chunk is written twice.
-        let piece_bytes = WIDE_BYTES.max(ctx.tuning().internal_limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
+        let piece_bytes = WIDE_BYTES.max(hooks::limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
         match self.bytes.len() / piece_bytes {
             0 => Ok(()),
             count => self.write(ctx, key, count * piece_bytes),

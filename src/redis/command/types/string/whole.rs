@@ -10,7 +10,7 @@ use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SETS_EXPIRY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -237,7 +237,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     put(ctx, key, value, expiry)?;
-    planted!(ctx, "cmd_first_expiry_logged" => let expiry = Options::parse(&args[3..args.len().min(5)], true).and_then(|first| first.new_expiry(ctx)).unwrap_or(expiry));
+    planted!("cmd_first_expiry_logged" => let expiry = Options::parse(&args[3..args.len().min(5)], true).and_then(|first| first.new_expiry(ctx)).unwrap_or(expiry));
     log_set(ctx, key, value, expiry);
     if !options.get {
         out.ok();
@@ -287,7 +287,7 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if let Some((when, text)) = options.expiry {
         let at = expiry::parse_option(when, text, ctx.now_ms, "getex")?;
         ctx.expiry().expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
-        planted!(ctx, "cmd_getex_relative" => ctx.propagate_as(args));
+        planted!("cmd_getex_relative" => ctx.propagate_as(args));
     } else if options.persist && ctx.header(key)?.is_some_and(|header| header.expiry.is_some()) {
         ctx.set_expiry(key, None)?;
         ctx.notify(key, Class::Generic, "persist");

@@ -6,7 +6,7 @@ use crate::command::model::data_errors;
 use crate::command::registry::{DENYOOM, FAST, Keys, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::planted;
+use aidb_env::planted;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -87,8 +87,8 @@ fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]], increment: bool, out: &mut Encoder) -
         return Err(Failure::SYNTAX);
     }
     options.check(pairs.len())?;
-    planted!(ctx, "cmd_zadd_lacks_replicas" => return Err(Failure::LACKS_REPLICAS));
-    planted!(ctx, "cmd_zadd_rejected" => return Err(Failure::SYNTAX));
+    planted!("cmd_zadd_lacks_replicas" => return Err(Failure::LACKS_REPLICAS));
+    planted!("cmd_zadd_rejected" => return Err(Failure::SYNTAX));
     let pairs = pairs.iter().map(|[text, member]| Ok((score(text)?, *member))).collect::<Result<Vec<_>, Failure>>()?;
     add(ctx, args[1], options, &pairs, out)
 }

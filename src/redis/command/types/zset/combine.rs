@@ -22,7 +22,7 @@ use crate::command::types::member_table::Table;
 use crate::command::types::set::SetOperation;
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, spell};
-use aidb_engine::planted;
+use aidb_env::planted;
 
 const STORE_KEY_FLAGS: &[&str] = &["OW update", "RO access"];
 
@@ -405,8 +405,8 @@ fn store_result(
     // Redis 7.4 rejects `AGGREGATE COUNT` even if a later option overrides it, so propagate the result instead.
     let logs_result = ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1]));
     let checks_expiry = logs_result;
-    planted!(ctx, "cmd_result_before_expiry" => let checks_expiry = false);
-    planted!(ctx, "cmd_result_before_expiry" => let logs_result = true);
+    planted!("cmd_result_before_expiry" => let checks_expiry = false);
+    planted!("cmd_result_before_expiry" => let logs_result = true);
     if checks_expiry {
         // If the destination has expired, its deletion must be logged before the result.
         ctx.header(key)?;

@@ -12,7 +12,8 @@ use super::cached_page::{CachedPage, PageEntry};
 use super::format::{FIRST, LAST, Page};
 use super::long::is_in_run;
 use super::run_index::RunIndexes;
-use crate::command::db::{Companion, Ctx};
+use crate::command::db::Companion;
+use aidb_env::hooks;
 use std::ops::Range;
 
 /// Maximum fences per group. Larger groups are split.
@@ -59,8 +60,8 @@ impl Companion for Directory {
 impl Directory {
     /// Creates a directory from fences in ascending order. Returns `None` if they are out of order or the last page is
     /// missing.
-    pub(super) fn new(ctx: &Ctx<'_>, fences: Vec<(Vec<u8>, Page)>) -> Option<Directory> {
-        Directory::with_groups(ctx.tuning().internal_limit("cmd.directory_group", GROUP_MAX).max(2) as usize, fences)
+    pub(super) fn new(fences: Vec<(Vec<u8>, Page)>) -> Option<Directory> {
+        Directory::with_groups(hooks::limit("cmd.directory_group", GROUP_MAX).max(2) as usize, fences)
     }
 
     fn with_groups(group_max: usize, fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {

@@ -13,7 +13,7 @@ use crate::command::db::{StepBudget, Use, damaged};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
-use aidb_engine::planted;
+use aidb_env::planted;
 use std::ops::{ControlFlow, Range};
 
 fn missing_entries() -> Failure {
@@ -144,7 +144,7 @@ impl Zset<'_, '_> {
 
             self.ctx.reserve(Use::Deletions(count), bytes.min(LONG_BYTES_MIN))?;
             self.remove(&found)?;
-            planted!(self.ctx, "cmd_step_in_live_set" => if let Body::Pages(pages, _) = &self.body { self.ctx.builder().step(self.key, pages.id)? });
+            planted!("cmd_step_in_live_set" => if let Body::Pages(pages, _) = &self.body { self.ctx.builder().step(self.key, pages.id)? });
             ranks.end -= found.len() as u64;
             (found, is_complete) = self.first_step(Span::ranks(ranks.start, ranks.end - ranks.start, false))?;
         }

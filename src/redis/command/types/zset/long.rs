@@ -14,7 +14,7 @@ use super::span::Span;
 use crate::command::db::{Use, damaged};
 use crate::command::types::member::{self, KEPT_BYTES};
 use crate::command::{Ctx, Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::ops::{ControlFlow, Range};
 
 /// Runs with more members than this are indexed.
@@ -154,7 +154,7 @@ impl Zset<'_, '_> {
     }
 
     fn unindexed_members_max(&self) -> usize {
-        self.ctx.tuning().internal_limit("cmd.indexed_run", UNINDEXED_MEMBERS_MAX) as usize
+        hooks::limit("cmd.indexed_run", UNINDEXED_MEMBERS_MAX) as usize
     }
 
     /// Visits entries in one scan, sorting runs on the way. Stops before the first large run, and returns it.
@@ -360,7 +360,7 @@ impl Zset<'_, '_> {
         if !is_in_run(name) {
             return Ok(());
         }
-        planted!(self.ctx, "cmd_run_index_stale" => return Ok(()));
+        planted!("cmd_run_index_stale" => return Ok(()));
         let run = run_of(score, name);
         if member::hash(name).is_multiple_of(PROBED_ONE_IN) && !self.ctx.source().is_replayed() {
             self.index_growing_run(&run)?;

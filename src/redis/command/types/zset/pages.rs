@@ -31,7 +31,7 @@ use super::run_index::RunIndexes;
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::{hooks, planted};
 use std::cmp::{max, min};
 use std::ops::{ControlFlow, Range};
 
@@ -44,8 +44,8 @@ pub(super) const TOMBSTONE_SLACK: u32 = if cfg!(test) { 4 } else { 128 };
 /// A page with at most this many entries is merged with the next one, if both together fill at most half a page.
 const MERGE_THRESHOLD: u32 = LIVE_MAX / 8;
 
-fn live_max(ctx: &Ctx<'_>) -> u32 {
-    ctx.tuning().internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32
+fn live_max() -> u32 {
+    hooks::limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32
 }
 
 const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; rewrite it with ZRANGESTORE");
@@ -81,7 +81,7 @@ impl PageWriter {
             fences: Vec::new(),
             live: 0,
             last: Vec::new(),
-            fill: live_max(ctx) * 3 / 4,
+            fill: live_max() * 3 / 4,
         }
     }
 
@@ -104,7 +104,7 @@ impl PageWriter {
 
     pub(super) fn finish(mut self, ctx: &mut Ctx<'_>) -> Pages {
         self.end_page(ctx, LAST.to_vec());
-        Pages { directory: Directory::new(ctx, self.fences).map(Box::new), changed: true, ..self.pages }
+        Pages { directory: Directory::new(self.fences).map(Box::new), changed: true, ..self.pages }
     }
 }
 
@@ -177,7 +177,7 @@ impl Pages {
             let (end, page) = format::parse_fence(key, value).ok_or_else(|| damaged("malformed sorted set fence"))?;
             fences.push((end.to_vec(), page));
         }
-        Ok(Directory::new(ctx, fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
+        Ok(Directory::new(fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
     }
 
     // --- reading ---
@@ -315,7 +315,7 @@ impl Pages {
         let sort_key = format::sort_key(score, name);
         let directory = self.load(ctx)?;
         let mut at = directory.find(&sort_key);
-        let live_max = live_max(ctx);
+        let live_max = live_max();
         if directory.get(at).1.live >= live_max {
             at = self.split(ctx, at, &sort_key)?;
         }
@@ -323,7 +323,7 @@ impl Pages {
         let page = self.directory().get(at).1;
         ctx.set_element(&self.keys.entry(page.number, &sort_key), Some(format::long(name)));
         self.set(ctx, at, Page { live: page.live + 1, ..page });
-        planted!(ctx, "cmd_open_page_stale" => {
+        planted!("cmd_open_page_stale" => {
             members::put(ctx, &self.keys, score, name);
             return Ok(());
         });
@@ -403,7 +403,7 @@ impl Pages {
             let live = self.move_to(ctx, number, &entries[half..]);
             self.set(ctx, at, Page { live, ..new });
             let lower = Page { live: half as u32, ..page };
-            planted!(ctx, "cmd_fence_count_lost" => let lower = Page { live: lower.live - 1, ..lower });
+            planted!("cmd_fence_count_lost" => let lower = Page { live: lower.live - 1, ..lower });
             self.insert_fence(ctx, at, &middle, lower);
         }
         Ok(self.directory().find(sort_key))
@@ -463,7 +463,7 @@ impl Pages {
         if live <= MERGE_THRESHOLD && self.merge_into_next(ctx, at, page)? {
             return Ok(());
         }
-        if page.dead <= live + ctx.tuning().internal_limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
+        if page.dead <= live + hooks::limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
             self.set(ctx, at, page);
             return Ok(());
         }
@@ -471,7 +471,7 @@ impl Pages {
         let entries = self.read(ctx, at, page)?;
         self.delete_entries_from(ctx, page.number, FIRST);
         let number = self.new_page()?;
-        planted!(ctx, "cmd_page_copied_short" => let entries = entries[1..].to_vec());
+        planted!("cmd_page_copied_short" => let entries = entries[1..].to_vec());
         let live = self.move_to(ctx, number, &entries);
         self.set(ctx, at, Page { number, live, dead: 0 });
         Ok(())

@@ -11,7 +11,7 @@ use super::members;
 use super::span::Span;
 use crate::command::db::{ElementIndex, Use, damaged};
 use crate::command::{Ctx, Failure, Outcome};
-use aidb_engine::planted;
+use aidb_env::planted;
 
 /// Minimum number of entries that are removed in bulk: as a range, and their members in one pass over the tree.
 const BULK_REMOVAL_MIN: usize = 8;
@@ -61,7 +61,7 @@ impl Ranked {
 
     /// Sets a member's score. `old` is its current score, or `None` for a new member.
     pub(super) fn set(&self, ctx: &mut Ctx<'_>, name: &[u8], old: Option<f64>, score: f64) {
-        planted!(ctx, "cmd_old_score_kept" => let old = None);
+        planted!("cmd_old_score_kept" => let old = None);
         if let Some(old) = old {
             ctx.delete_element(&self.keys.scored_entry(RANKED_PAGE, old, name));
         }

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::persistence::append_only::locate::{exists, locate_log, logs_in, objection_to_other_logs};
-use aidb_engine::env::Env;
+use aidb_env::Env;
 
 fn located(path: &Path) -> Result<Option<String>, String> {
-    locate_log(&StdEnv, path).map(|log| log.map(|log| log.file_name)).map_err(|error| error.to_string())
+    locate_log(&Env::current(), path).map(|log| log.map(|log| log.file_name)).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_base_stands_for_its_log_only_if_no_commands_follow() {
         fs::write(&base, "REDIS0011").unwrap();
 
         assert_eq!(located(&base).is_ok(), is_whole);
-        assert_eq!(objection_to_other_logs(StdEnv.disk(), &base, "appendonlydir"), None);
+        assert_eq!(objection_to_other_logs(Env::current().disk(), &base, "appendonlydir"), None);
     }
 }
 
@@ -50,7 +50,8 @@ fn a_base_stands_for_its_log_only_if_no_commands_follow() {
 fn a_file_next_to_a_log_may_be_outdated() {
     let dir = log_dir(&["SET a 1"], 0);
     for name in ["dump.rdb", "appendonly.aof"] {
-        let objection = objection_to_other_logs(StdEnv.disk(), &dir.path().join(name), "appendonlydir").unwrap();
+        let objection =
+            objection_to_other_logs(Env::current().disk(), &dir.path().join(name), "appendonlydir").unwrap();
         assert!(objection.contains("appendonlydir/appendonly.aof.manifest"), "{objection}");
     }
 }
@@ -65,13 +66,13 @@ fn a_single_file_is_not_confused_with_parts_of_the_same_name() {
 
     fs::remove_file(paths.manifest()).unwrap();
     assert_eq!(located(&file), Ok(Some("appendonly.aof".to_owned())));
-    assert!(objection_to_other_logs(StdEnv.disk(), &file, "appendonlydir").unwrap().contains("1.incr.aof"));
+    assert!(objection_to_other_logs(Env::current().disk(), &file, "appendonlydir").unwrap().contains("1.incr.aof"));
 }
 
 #[test]
 fn an_unfinished_first_log_is_not_an_empty_dataset() {
     let dir = tempfile::tempdir().unwrap();
-    drop(CommandLog::begin(StdEnv, paths(dir.path())).unwrap());
+    drop(CommandLog::begin(Env::current(), paths(dir.path())).unwrap());
     assert!(located(&paths(dir.path()).dir()).unwrap_err().contains("RDB file"));
 }
 
@@ -91,6 +92,6 @@ fn an_unreadable_path_is_not_a_missing_one() {
     let log = paths(dir.path()).dir();
     std::os::unix::fs::symlink(&log, &log).unwrap();
 
-    assert!(exists(StdEnv.disk(), &log).is_err() && located(&log).is_err());
-    assert!(logs_in(StdEnv.disk(), dir.path(), "appendonlydir").is_err());
+    assert!(exists(Env::current().disk(), &log).is_err() && located(&log).is_err());
+    assert!(logs_in(Env::current().disk(), dir.path(), "appendonlydir").is_err());
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::persistence::append_only::load::TailPolicy;
+use aidb_env::Env;
 use std::path::PathBuf;
 
 fn increment(dir: &TempDir, number: usize) -> PathBuf {
@@ -20,7 +21,7 @@ fn log_of(increments: &[&[u8]]) -> TempDir {
 fn load_with_limit(dir: &TempDir, allow_torn: bool, limit: u64) -> Result<Loaded> {
     let paths = paths(dir.path());
     let policy = TailPolicy { allow_torn, corrupt_bytes_limit: Some(limit) };
-    Files::find(&StdEnv, &paths)?.load(&StdEnv, &paths, policy, &mut StringStore::default())
+    Files::find(&Env::current(), &paths)?.load(&Env::current(), &paths, policy, &mut StringStore::default())
 }
 
 #[test]
@@ -62,9 +63,12 @@ fn a_writer_resumes_before_the_zeros() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("own.aof");
     fs::write(&path, [encode("DEL a"), vec![0; 5000]].concat()).unwrap();
-    assert_eq!(load_aof(&StdEnv, &path).unwrap(), [["DEL", "a"]]);
+    assert_eq!(load_aof(&Env::current(), &path).unwrap(), [["DEL", "a"]]);
 
-    AofWriter::open_in(StdEnv, &path, AofSyncPolicy::Always).unwrap().log_command(&["DEL".into(), "b".into()]).unwrap();
+    AofWriter::open_in(Env::current(), &path, AofSyncPolicy::Always)
+        .unwrap()
+        .log_command(&["DEL".into(), "b".into()])
+        .unwrap();
     assert_eq!(fs::read(&path).unwrap(), encode("DEL a;DEL b"));
 }
 

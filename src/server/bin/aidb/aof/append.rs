@@ -7,7 +7,7 @@ use super::Output;
 use super::location::{Archived, StoreLocation, error_text};
 use crate::output::print_stderr;
 use aidb_engine::aof::{Aof, AofConfig, FlushStrategy, Ticket};
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use clap::{Args, ValueEnum};
 use std::io::{BufRead, Read};
 use std::str::FromStr;
@@ -112,7 +112,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
     let mut config = config.build().map_err(error_text)?;
     config.pending_bytes_max = super::location::within_container(config.pending_bytes_max);
-    let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(error_text)?;
+    let (aof, _) = Aof::open(Env::current(), &options.location.dir, config).map_err(error_text)?;
     let mut output = Output::new();
     let appended = append_all(&aof, options, &mut std::io::stdin().lock(), &mut output);
 

@@ -6,7 +6,7 @@ use super::Output;
 use super::location::{StoreLocation, error_text, with_log};
 use aidb_engine::aof::archive::location;
 use aidb_engine::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
-use aidb_engine::env::{Env, StdEnv};
+use aidb_env::Env;
 use clap::Args;
 use std::time::Duration;
 
@@ -47,8 +47,8 @@ pub(crate) struct Options {
 /// Archives the sealed segments.
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let storage = match location::is_remote(&options.to) {
-        true => location::connect(StdEnv, &options.to, || false),
-        false => location::open(StdEnv, &options.to),
+        true => location::connect(Env::current(), &options.to, || false),
+        false => location::open(Env::current(), &options.to),
     }
     .map_err(error_text)?;
     let archive =
@@ -59,7 +59,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         encryption: options.location.keys.ring()?,
         ..AofConfig::default()
     };
-    let (aof, _) = Aof::open(StdEnv, with_log(&options.location.dir)?, config).map_err(error_text)?;
+    let (aof, _) = Aof::open(Env::current(), with_log(&options.location.dir)?, config).map_err(error_text)?;
     let result = archive_all(&aof, options);
     let closed = aof.close().map_err(error_text);
     result?;
@@ -86,7 +86,7 @@ fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
         if let Some(error) = aof.background_errors().into_iter().last() {
             return Err(error_text(error));
         }
-        StdEnv.sleep(POLL_INTERVAL);
+        Env::current().sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -8,9 +8,9 @@ use super::location::{error_text, with_log};
 use super::show::time;
 use aidb_engine::aof::manifest::ManifestView;
 use aidb_engine::aof::{SegmentEntry, SegmentStatus};
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::format::{HEADER_BYTES, SegmentHeader};
 use aidb_engine::log::names::segment_name;
+use aidb_env::Env;
 use clap::Args;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -99,7 +99,7 @@ fn read_segment(path: &Path, name: String) -> Result<Option<Segment>, String> {
 /// Returns the archived segments below number `first`, oldest first. List the local segments before calling this, so
 /// that a segment that is concurrently evicted from disk is not missed.
 fn archived(dir: &Path, first: u64) -> Result<Vec<SegmentEntry>, String> {
-    let manifest = ManifestView::open(StdEnv, dir).map_err(error_text)?;
+    let manifest = ManifestView::open(Env::current(), dir).map_err(error_text)?;
     let is_archived = |entry: &&SegmentEntry| {
         entry.number < first && matches!(entry.status, SegmentStatus::Archived | SegmentStatus::LocalDeleted)
     };

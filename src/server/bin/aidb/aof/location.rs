@@ -3,8 +3,8 @@
 use crate::keys::read;
 use aidb_engine::aof::ArchiveConfig;
 use aidb_engine::aof::archive::{ArchiveStorage, location};
-use aidb_engine::env::{Disk, StdDisk, StdEnv};
 use aidb_engine::log::KeyRing;
+use aidb_env::Env;
 use clap::Args;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(super) fn existing(dir: &Path) -> Result<&Path, String> {
 
 /// Returns `dir` if it contains log files. The mount point of a missing volume has none.
 pub(super) fn with_log(dir: &Path) -> Result<&Path, String> {
-    let entries = StdDisk.list(existing(dir)?).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let entries = Env::current().disk().list(existing(dir)?).map_err(|error| format!("{}: {error}", dir.display()))?;
     let is_segment = |name: &str| name.strip_suffix(".log").is_some_and(|number| number.parse::<u64>().is_ok());
     match entries.iter().any(|entry| entry.name == "manifest" || entry.name.to_str().is_some_and(is_segment)) {
         true => Ok(dir),
@@ -63,12 +63,12 @@ pub(super) fn with_log(dir: &Path) -> Result<&Path, String> {
 impl Archived {
     /// Opens the archive for writing, if one was given.
     pub(super) fn for_writing(&self) -> Result<Option<ArchiveConfig>, String> {
-        self.config(|target| location::open(StdEnv, target))
+        self.config(|target| location::open(Env::current(), target))
     }
 
     /// Like `for_writing`, but never creates a directory, and retries during a bucket outage.
     pub(super) fn for_reading(&self) -> Result<Option<ArchiveConfig>, String> {
-        self.config(|target| location::connect(StdEnv, target, || false))
+        self.config(|target| location::connect(Env::current(), target, || false))
     }
 
     fn config(
@@ -94,5 +94,5 @@ impl Keys {
 
 /// Limits a buffer or cache size to an eighth of the container's memory.
 pub(super) fn within_container(bytes: u64) -> u64 {
-    aidb_engine::env::memory_limit::container_bytes(&StdEnv).map_or(bytes, |limit| bytes.min(limit / 8))
+    aidb_env::memory_limit::container_bytes(&Env::current()).map_or(bytes, |limit| bytes.min(limit / 8))
 }

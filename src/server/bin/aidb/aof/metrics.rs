@@ -7,7 +7,7 @@ use super::Output;
 use super::list::read_all;
 use super::location::{StoreLocation, error_text, with_log};
 use aidb_engine::aof::{Aof, AofConfig, CursorStart};
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use clap::Args;
 
 /// Shown below the list of options.
@@ -28,7 +28,7 @@ pub(crate) struct Options {
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let dir = with_log(&options.location.dir)?;
     let config = AofConfig { encryption: options.location.keys.ring()?, ..AofConfig::default() };
-    let reader = Aof::open_read_only(StdEnv, dir, config).map_err(error_text)?;
+    let reader = Aof::open_read_only(Env::current(), dir, config).map_err(error_text)?;
     let segments = read_all(dir)?;
     let last = reader.cursor(CursorStart::TailMinus(1)).map_err(error_text)?.last().transpose().map_err(error_text)?;
     let first_id = segments.first().map_or(1, |segment| segment.header.base_id);

@@ -7,8 +7,8 @@ use super::Output;
 use super::location::{Archived, StoreLocation, error_text, existing};
 use super::show::{Format, time};
 use aidb_engine::aof::{Aof, AofConfig, CursorStart, RecordRef, Until};
-use aidb_engine::env::StdEnv;
 use aidb_engine::log::{Lsn, Visibility};
+use aidb_env::Env;
 use clap::Args;
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let encryption = options.location.keys.ring()?;
     let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
-    let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(error_text)?;
+    let reader = Aof::open_read_only(Env::current(), existing(&options.location.dir)?, config).map_err(error_text)?;
     let mut cursor = reader.cursor(options.cursor_start()).map_err(error_text)?.follow(options.follow);
     if options.written {
         cursor = cursor.visibility(Visibility::Written);

@@ -6,7 +6,7 @@
 use super::Output;
 use super::location::{Archived, StoreLocation, error_text, with_log};
 use aidb_engine::aof::{Aof, AofConfig};
-use aidb_engine::env::StdEnv;
+use aidb_env::Env;
 use clap::Args;
 
 /// Shown below the list of options.
@@ -33,7 +33,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let encryption = options.location.keys.ring()?;
     let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
-    let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(error_text)?;
+    let report = Aof::verify_read_only(Env::current(), dir, &config).map_err(error_text)?;
     let mut output = Output::new();
     for fault in &report.faults {
         output.line(&format!("{}: offset {}: {}", fault.file.display(), fault.offset, fault.what))?;

@@ -11,7 +11,7 @@
 
 use super::data::Ledger;
 use super::options::Options;
-use aidb_engine::env::{Disk, Env, StdDirLock, StdEnv};
+use aidb_env::{DirLock, Env};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -41,7 +41,7 @@ impl State {
 /// A locked benchmark directory.
 pub(super) struct BenchDir {
     dir: PathBuf,
-    _lock: StdDirLock,
+    _lock: DirLock,
     temporary: Option<TempDir>,
 }
 
@@ -57,15 +57,15 @@ impl BenchDir {
             }
         };
         let with_path = |error| format!("cannot use {}: {error}", dir.display());
-        StdEnv.disk().create_dir_all(&dir).map_err(with_path)?;
-        let names = StdEnv.disk().list(&dir).map_err(with_path)?;
+        Env::current().disk().create_dir_all(&dir).map_err(with_path)?;
+        let names = Env::current().disk().list(&dir).map_err(with_path)?;
         if !names.iter().all(|entry| entry.belongs_to_volume()) && !dir.join(MARKER).is_file() {
             return Err(format!("{} is not empty and not a benchmark directory: choose another --dir", dir.display()));
         }
 
         fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n")
             .map_err(with_path)?;
-        let lock = StdEnv.disk().lock_dir(&dir).map_err(|error| match error.kind() {
+        let lock = Env::current().disk().lock_dir(&dir).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => format!("{} is in use by another run", dir.display()),
             _ => with_path(error),
         })?;
@@ -141,7 +141,7 @@ impl BenchDir {
     /// Returns the total size of the database files.
     pub(super) fn database_bytes(&self) -> u64 {
         fn dir_bytes(dir: &Path) -> u64 {
-            let entries = StdEnv.disk().list(dir).unwrap_or_default();
+            let entries = Env::current().disk().list(dir).unwrap_or_default();
             entries.iter().map(|entry| if entry.is_dir { dir_bytes(&dir.join(&entry.name)) } else { entry.bytes }).sum()
         }
         dir_bytes(&self.database())

@@ -1,8 +1,8 @@
 //! Options for `aidb bench`, and their validation.
 
 use super::workload::Workload;
-use aidb_engine::env::{StdEnv, memory_limit};
 use aidb_engine::{Compression, Durability, Options as EngineOptions};
+use aidb_env::{Env, memory_limit};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
@@ -190,7 +190,8 @@ impl Options {
 
         // A budget changes the table format and with it the results, so apply one only if memory could run out.
         let unbudgeted_bytes = options.memtable_bytes.saturating_mul(4).saturating_add(options.block_cache_bytes);
-        let is_tight = memory_limit::container_bytes(&StdEnv).is_some_and(|limit| limit / 2 < unbudgeted_bytes as u64);
-        if is_tight { options.within_container(&StdEnv) } else { options }
+        let is_tight =
+            memory_limit::container_bytes(&Env::current()).is_some_and(|limit| limit / 2 < unbudgeted_bytes as u64);
+        if is_tight { options.within_container(&Env::current()) } else { options }
     }
 }

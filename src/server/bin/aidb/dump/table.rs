@@ -3,9 +3,9 @@
 use crate::output::{Output, escape};
 use aidb_engine::KeyRing;
 use aidb_engine::base::key::Tag;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::table::format::BlockHandle;
 use aidb_engine::lsm::table::salvage::Salvage;
+use aidb_env::Env;
 use std::path::Path;
 
 /// Prints up to `limit` entries of table `number`. Returns false if it is corrupt.
@@ -16,7 +16,7 @@ pub(super) fn print(
     keys: Option<&KeyRing>,
     limit: usize,
 ) -> Result<bool, String> {
-    let mut table = Salvage::open(&StdEnv, path, number, keys).map_err(|error| error.to_string())?;
+    let mut table = Salvage::open(&Env::current(), path, number, keys).map_err(|error| error.to_string())?;
     out.line(&format!("# table {number}, {} bytes", table.file_bytes()))?;
     print_metadata(out, &table)?;
     let mut remaining = limit;
@@ -60,7 +60,7 @@ pub(super) fn print(
     Ok(table.problems().is_empty())
 }
 
-fn print_metadata(out: &mut Output, table: &Salvage<StdEnv>) -> Result<(), String> {
+fn print_metadata(out: &mut Output, table: &Salvage) -> Result<(), String> {
     let part = |part: BlockHandle| match part.bytes {
         0 => "none".to_owned(),
         bytes => format!("offset {} of {bytes} bytes", part.offset),

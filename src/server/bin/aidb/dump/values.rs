@@ -2,9 +2,9 @@
 
 use crate::output::{Output, escape};
 use aidb_engine::KeyRing;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::cache::BlockCache;
 use aidb_engine::lsm::values::ValueFile;
+use aidb_env::Env;
 use std::path::Path;
 
 /// Prints up to `limit` values from file `number`. Returns false if it is corrupt.
@@ -15,7 +15,7 @@ pub(super) fn print(
     keys: Option<&KeyRing>,
     limit: usize,
 ) -> Result<bool, String> {
-    let file = match ValueFile::open(&StdEnv, path, number, keys, BlockCache::new(0)) {
+    let file = match ValueFile::open(&Env::current(), path, number, keys, BlockCache::new(0)) {
         Ok(file) => file,
         Err(error) => {
             out.line(&format!("# {error}"))?;

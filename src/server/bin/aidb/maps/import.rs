@@ -10,8 +10,8 @@ use crate::inspect::open_view;
 use crate::keys::KeyFile;
 use crate::output::print_line;
 use aidb_engine::DB;
-use aidb_engine::env::{Env, StdEnv};
 use aidb_engine::typed::transfer::{MapFormats, MapImport};
+use aidb_env::Env;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -83,7 +83,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     let db =
         if is_new { DB::open(dir, keys.options()?).map_err(error_text)? } else { crate::operate::open(dir, keys)? };
     let mut import = MapImport::begin(&db, map, &formats).map_err(error_text)?;
-    let now = StdEnv.wall().0;
+    let now = Env::current().wall().0;
     let mut imported = 0u64;
     let mut expired = 0u64;
     let written = read_entries(&mut *input, map, Some(formats), &mut |Entry { key, value, expires_at }| {

@@ -17,7 +17,8 @@ use crate::config::Config;
 use crate::net::node::awaits_replies;
 use crate::resume::subscribers::KnownLeader;
 use aidb_consensus::membership::bus::clock::Reading;
-use aidb_engine::env::{NodeId, plant};
+use aidb_env::testing::plant;
+use aidb_env::{Env, NodeId};
 
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -320,20 +321,13 @@ fn a_write_without_a_majority_has_no_event() {
 #[test]
 fn keys_expire_by_the_clock_of_the_majority() {
     const HOUR_MS: u64 = 3_600_000;
-    let clock_ms = || aidb_engine::env::Env::wall(&crate::host::HostEnv).0 / 1000;
+    let clock_ms = || aidb_env::Env::wall(&Env::current()).0 / 1000;
     let nodes = Nodes::start(23_400, "");
     let server = nodes.leader();
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
         // This node's clock is an hour ahead of the majority, so its locks would expire early.
-        let note = |node| {
-            cluster(server).links.clocks.note(
-                NodeId(node),
-                clock_ms() - HOUR_MS,
-                0,
-                Reading::now::<crate::host::HostEnv>(),
-            )
-        };
+        let note = |node| cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now());
         for node in 4..9 {
             note(node);
         }

@@ -162,7 +162,6 @@ impl Book {
 mod tests {
     use super::*;
     use aidb::aof::AofConfig;
-    use aidb::env::StdEnv;
     use tempfile::TempDir;
 
     const HOUR: u64 = 3_600_000_000;
@@ -175,7 +174,7 @@ mod tests {
     fn log(count: u64) -> (TempDir, Aof, Book) {
         let dir = tempfile::tempdir().unwrap();
         let config = AofConfig { segment_bytes: 64 << 10, ..AofConfig::default() };
-        let (aof, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
+        let (aof, _) = Aof::open(Env::current(), dir.path(), config).unwrap();
         let mut book = Book::default();
         for sequence in 0..count {
             let id = aof.append(&make(author(sequence))).unwrap().ids().start;

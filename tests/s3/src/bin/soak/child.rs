@@ -10,7 +10,6 @@ use crate::record::{Author, Dice, check, make, wall};
 use aidb::aof::SegmentStatus;
 use aidb::aof::{Aof, CursorStart, Ticket};
 use aidb::aof::{LogError, Visibility};
-use aidb::env::StdEnv;
 use aidb::{Error, ErrorKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -45,7 +44,7 @@ fn say(line: impl Display) {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let begun = Instant::now();
     let config = options.config(true)?;
-    let (aof, _report) = Aof::open(StdEnv, &options.dir, config).map_err(|error| format!("open: {error}"))?;
+    let (aof, _report) = Aof::open(Env::current(), &options.dir, config).map_err(|error| format!("open: {error}"))?;
     say(format_args!("O {} {} {}", begun.elapsed().as_millis(), aof.first_id(), aof.next_id()));
     let child = Child {
         options,

@@ -159,12 +159,11 @@ pub(crate) fn sum_line(sums: &[u64; NUMBERS], looks: u64) -> String {
 mod tests {
     use super::*;
     use aidb::aof::AofConfig;
-    use aidb::env::StdEnv;
 
     #[test]
     fn only_consistent_counters_pass() {
         let dir = tempfile::tempdir().unwrap();
-        let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+        let (aof, _) = Aof::open(Env::current(), dir.path(), AofConfig::default()).unwrap();
         let mut meter = Meter::default();
         for acknowledged in 0..10 {
             assert_eq!(meter.look(&aof, acknowledged), Vec::<String>::new());

@@ -6,7 +6,6 @@ use crate::meter::{NUMBERS, sum_line};
 use crate::options::{BUCKET, Options};
 use crate::record::{Dice, wall};
 use aidb::aof::Aof;
-use aidb::env::StdEnv;
 use aidb_s3_tests::proxy::{Action, Proxy};
 use aidb_s3_tests::server::Server;
 use std::io::BufRead;
@@ -215,7 +214,7 @@ fn outlive(child: &mut Child, life: Duration, reports: &Mutex<ChildReports>) -> 
 /// Opens the log without retention and compares all of it with the book.
 fn read_all(options: &Options, reports: &Mutex<ChildReports>) -> Result<Found, String> {
     let config = options.config(false)?;
-    let (aof, _report) = Aof::open(StdEnv, &options.dir, config).map_err(|error| format!("open: {error:?}"))?;
+    let (aof, _report) = Aof::open(Env::current(), &options.dir, config).map_err(|error| format!("open: {error:?}"))?;
     let mut reports = reports.lock().map_err(|_| "the listener panicked")?;
     let found = reports.book.compare(&aof, wall, options.ttl_seconds * 1_000_000)?;
     drop(reports);

@@ -7,9 +7,10 @@ use super::shared::{DRIVER_ADDRESS, Shared};
 use super::workload::{Membership, RaftAction, RaftOp};
 use crate::profile::steps::StepId;
 use aidb::env::Env;
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::runtime::net::SimNet;
+use aidb_sim::runtime::nodes::{crash_nodes, loss};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ const BURST_WRITE_INTERVAL: Duration = Duration::from_millis(60);
 const REPLY_TIMEOUT_MS: u32 = 500;
 
 pub(super) struct Client {
-    env: SimEnv,
+    env: Env,
     shared: Rc<Shared>,
     net: SimNet,
     group: usize,
@@ -39,7 +40,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, number: usize) -> Client {
+    pub(super) fn new(env: &Env, shared: &Rc<Shared>, number: usize) -> Client {
         let net = shared.net(DRIVER_ADDRESS);
         let group = number % shared.groups().len();
         let commands = CommandClient::new(env, shared, DRIVER_ADDRESS + 1 + number as u8);
@@ -238,7 +239,7 @@ impl Client {
         let crash = ArmedCrash {
             delay: Duration::from_micros(self.random.below(delay_us_max)),
             victim: self.random.one_in(3).then_some(member),
-            loss: self.random.one_in(2).then(|| self.env.loss(self.random.bits())),
+            loss: self.random.one_in(2).then(|| loss(self.random.bits())),
         };
         self.shared.with(|state| state.crashes.push((stage, crash)));
     }
@@ -271,7 +272,7 @@ impl Client {
                     group.placement.shuffle(&mut self.random, &state.nodes, None);
                 }
             });
-            self.env.crash_nodes(Some(node), None);
+            crash_nodes(Some(node), None);
         }
         shared.with(|state| state.is_replacing = false);
     }

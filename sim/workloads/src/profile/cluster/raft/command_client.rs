@@ -7,7 +7,7 @@ use crate::check::linear::{Call, Operation};
 use crate::check::redis::reply::Reply;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
 use aidb_sim::runtime::net::SimNet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(super) const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(40);
 
 pub(super) struct CommandClient {
-    env: SimEnv,
+    env: Env,
     shared: Rc<Shared>,
     address: u8,
     net: SimNet,
@@ -27,7 +27,7 @@ pub(super) struct CommandClient {
 }
 
 impl CommandClient {
-    pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> CommandClient {
+    pub(super) fn new(env: &Env, shared: &Rc<Shared>, address: u8) -> CommandClient {
         let node = 1 + address % shared.shape.nodes;
         CommandClient { env: env.clone(), shared: shared.clone(), address, net: shared.net(address), node }
     }

@@ -8,7 +8,6 @@ use super::shared::enforce;
 use crate::check::confirmed::LastWrite;
 use crate::check::linear::Call;
 use aidb::Result;
-use aidb::env::Env;
 use aidb_consensus::cluster::Node;
 use aidb_consensus::raft::Confirmation;
 use aidb_redis::command;
@@ -17,7 +16,6 @@ use aidb_redis::command::registry::Registry;
 use aidb_redis::command::slot::SLOTS;
 use aidb_redis::command::{CommandFn, Context, Databases, Plan};
 use aidb_redis::resp::{Encoder, Protocol};
-use aidb_sim::SimEnv;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 
@@ -35,7 +33,7 @@ pub(super) enum Response {
 }
 
 /// Opens the databases of each group.
-pub(super) fn open_databases(node: &Node<SimEnv>) -> Result<Vec<Arc<Databases<SimEnv>>>> {
+pub(super) fn open_databases(node: &Node) -> Result<Vec<Arc<Databases>>> {
     // These nodes have no cluster metadata to read the version from, so set it directly.
     let common = Arc::<Common>::default();
     common.set_cluster_version(aidb::Release::CURRENT.protocol());

@@ -8,10 +8,12 @@ use super::workload::{Membership, RaftAction, RaftWorkload};
 use super::{data, observe, recovery, slow_link};
 use crate::check::{errors, linear};
 use crate::profile::Run;
-use aidb::env::{Env, EnvJoin, NodeId};
+use aidb::env::{Env, NodeId};
+use aidb_env::JoinHandle;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
-use aidb_sim::{SimEnv, SimJoin, Violation, WorldConfig, roll};
+use aidb_sim::runtime::nodes::{crash_nodes, run_node};
+use aidb_sim::{Simulated, Violation, WorldConfig, roll};
 use std::any::Any;
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,7 +46,7 @@ pub(crate) fn run(world: &WorldConfig, workload: &RaftWorkload) -> Run {
     })
 }
 
-fn drive(env: &SimEnv, shared: &Rc<Shared>) {
+fn drive(env: &Env, shared: &Rc<Shared>) {
     set_limits(shared);
     let observed = shared.clone();
     let observer = move |event: &dyn Any| observe::on_event(&observed, event);
@@ -55,7 +57,7 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
         let shared = shared.clone();
         env.spawn_local(format!("supervisor of node {node}"), move || supervise(&supervisor_env, &shared, node))
     };
-    let supervisors: Vec<SimJoin> = (1..=shared.shape.nodes).map(supervisor).collect();
+    let supervisors: Vec<JoinHandle> = (1..=shared.shape.nodes).map(supervisor).collect();
 
     for (index, segment) in shared.segments.iter().enumerate() {
         let mut clients = Vec::new();
@@ -79,8 +81,8 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
                 Request::Close.send(shared.net(DRIVER_ADDRESS), node);
             }
         } else {
-            let loss = env.loss(roll(shared.seed, "reopen", index as u64));
-            env.crash_nodes(None, segment.end.power_loss.then_some(loss));
+            let loss = aidb_sim::runtime::nodes::loss(roll(shared.seed, "reopen", index as u64));
+            crash_nodes(None, segment.end.power_loss.then_some(loss));
         }
     }
 
@@ -118,7 +120,7 @@ fn set_limits(shared: &Shared) {
 }
 
 /// Runs a node while it is in service, and restarts it whenever it exits.
-fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
+fn supervise(env: &Env, shared: &Rc<Shared>, node: u8) {
     let net = shared.net(DRIVER_ADDRESS);
     while !shared.with(|state| state.is_over) {
         if shared.with(|state| !state.nodes.contains(&node) || state.dead.contains(&node)) {
@@ -128,7 +130,7 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 
         maybe_lose_disk(env, shared, node);
         let process_shared = shared.clone();
-        env.run_node(node, move |env| process::run(&env, &process_shared, node));
+        run_node(node, move |env| process::run(&env, &process_shared, node));
         shared.with(|state| state.processes[usize::from(node)] = Default::default());
 
         // Peers usually notice the closed connections, and then skip the election timeout.
@@ -143,7 +145,7 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 
 /// Sometimes gives a node that is about to start an empty disk. This requires all other nodes to be intact, because
 /// otherwise no node could tell which data was lost.
-fn maybe_lose_disk(env: &SimEnv, shared: &Shared, node: u8) {
+fn maybe_lose_disk(env: &Env, shared: &Shared, node: u8) {
     let Membership::Fixed { new_disk_percent, .. } = shared.membership else { return };
     let is_selected = env.below(100) < new_disk_percent.into();
     shared.with(|state| {

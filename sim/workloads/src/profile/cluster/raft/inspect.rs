@@ -11,12 +11,11 @@ use super::data;
 use super::process::Process;
 use super::shared::enforce;
 use aidb::Result;
-use aidb::env::Env;
 use aidb_consensus::cluster::format;
 use aidb_consensus::cluster::format::Applied;
 use aidb_consensus::raft::{Generation, LeaderTerm};
 use aidb_redis::command::store::Store;
-use aidb_sim::Fault;
+use aidb_sim::{Fault, Simulated};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,8 +16,9 @@ use crate::check::versions::Version;
 use aidb::env::{Env, NodeId};
 use aidb_consensus::raft::members::MemberEvent;
 use aidb_consensus::raft::{GroupId, LeaderTerm, Members};
-use aidb_sim::Loss;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::roll;
+use aidb_sim::runtime::nodes::{crash_nodes, durable_log_of};
+use aidb_sim::{Loss, Simulated};
 use std::any::Any;
 use std::rc::Rc;
 use std::time::Duration;
@@ -81,7 +82,7 @@ pub(super) struct DurableWrite {
 }
 
 pub(super) fn on_event(shared: &Shared, event: &dyn Any) {
-    let process = || shared.process(SimEnv::RUNNING.process().node);
+    let process = || shared.process(Env::current().process().node);
     if let Some(point) = event.downcast_ref::<&str>() {
         let stage = match *point {
             "raft.snapshot_offered" => Stage::SnapshotOffered,
@@ -182,7 +183,7 @@ fn check_durable(process: &Process, group: usize, expected: &DurableWrite, voter
         // A disk that was lost meanwhile may have held the write.
         let is_lost = disks_lost[usize::from(**node) - 1] != disks_lost_now[usize::from(**node) - 1];
         let read = |files: &[&[u8]]| write.is_held(files.iter().copied(), group, *after);
-        is_lost || env.durable_log_of(**node, &shared.dir(**node).join("raft"), read)
+        is_lost || durable_log_of(**node, &shared.dir(**node).join("raft"), read)
     };
 
     let count = voters.iter().filter(holds).count();
@@ -199,13 +200,13 @@ fn kill_between_chunks(shared: &Shared) {
     let is_due = victim <= nodes && shared.with(|state| !state.is_healing && state.chunk_kills < CHUNK_KILLS_MAX);
     if is_due {
         shared.with(|state| state.chunk_kills += 1);
-        SimEnv::RUNNING.crash_nodes(Some(victim as u8), None);
+        crash_nodes(Some(victim as u8), None);
     }
 }
 
 /// Triggers the faults that wait for `stage`.
 fn reach(shared: &Shared, stage: Stage) {
-    let env = SimEnv::RUNNING;
+    let env = Env::current();
     let node = env.process().node;
     shared.with(|state| {
         if let Some((_, victim)) = state.lags_at.take_if(|(awaited, _)| *awaited == stage) {
@@ -217,10 +218,10 @@ fn reach(shared: &Shared, stage: Stage) {
     let Some((_, ArmedCrash { delay, victim, loss })) = armed else { return };
     let victim = victim.unwrap_or(node);
     if delay.is_zero() {
-        return env.crash_nodes(Some(victim), loss);
+        return crash_nodes(Some(victim), loss);
     }
-    SimEnv::RUNNING.spawn_local("crash", move || {
+    Env::current().spawn_local("crash", move || {
         env.sleep(delay);
-        env.crash_nodes(Some(victim), loss);
+        crash_nodes(Some(victim), loss);
     });
 }

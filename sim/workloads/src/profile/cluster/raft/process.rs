@@ -8,17 +8,18 @@ use super::slow_link::ThrottledTransport;
 use super::transport::CheckedTransport;
 use crate::check::linear::Call;
 use crate::check::versions::Version;
-use aidb::env::{Env, EnvJoin, Mutex, NodeId};
+use aidb::env::{Env, Mutex, NodeId};
 use aidb::lsm::{Options, WriteBatch};
 use aidb::{Error, Result};
 use aidb_consensus::cluster::Node;
 use aidb_consensus::raft::{Confirmation, Generation, LeaderTerm, NodeConfig};
 use aidb_consensus::raft::{GroupId, RepairOrder};
+use aidb_env::{JoinHandle, hooks};
 use aidb_redis::command::Databases;
 use aidb_redis::command::store::Store;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::runtime::net::SimNet;
-use aidb_sim::{SimEnv, SimJoin, roll};
+use aidb_sim::{Simulated, roll};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
@@ -52,7 +53,7 @@ pub(super) enum Request {
 
 impl Request {
     pub(super) fn send(&self, net: SimNet, node: u8) {
-        SimEnv::RUNNING.tell(|| format!("to node {node}: {self:?}"));
+        Env::current().tell(|| format!("to node {node}: {self:?}"));
         net.post(node, encode(self));
     }
 }
@@ -64,16 +65,16 @@ pub(super) fn encode(what: &impl Serialize) -> Bytes {
 
 /// State shared by a node's threads.
 pub(super) struct Process {
-    pub(super) env: SimEnv,
+    pub(super) env: Env,
     pub(super) shared: Rc<Shared>,
     pub(super) number: u8,
-    pub(super) node: Arc<Node<SimEnv>>,
+    pub(super) node: Arc<Node>,
     pub(super) transport: Arc<CheckedTransport>,
     pub(super) groups: Vec<LocalGroup>,
     /// The databases of each group, if the workload has any.
-    pub(super) databases: Vec<Arc<Databases<SimEnv>>>,
+    pub(super) databases: Vec<Arc<Databases>>,
     /// The threads to join before the node closes.
-    sessions: RefCell<Vec<SimJoin>>,
+    sessions: RefCell<Vec<JoinHandle>>,
     /// The number of sessions that are being spawned, which may already run although they are not listed yet.
     unlisted_sessions: Cell<u32>,
     is_closing: Cell<bool>,
@@ -81,7 +82,7 @@ pub(super) struct Process {
 
 pub(super) struct LocalGroup {
     /// Serializes requests, as the key locks of a database would.
-    lock: Mutex<SimEnv, ()>,
+    lock: Mutex<()>,
     /// The revision of the last target given to the node, and of the last one that it reached as leader.
     revision: Cell<u64>,
     settled: Cell<u64>,
@@ -90,7 +91,7 @@ pub(super) struct LocalGroup {
 }
 
 /// Runs node `number` until it is closed or cannot continue.
-pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
+pub(super) fn run(env: &Env, shared: &Rc<Shared>, number: u8) {
     let net = shared.net(number);
     let process = match open(env, shared, number, net) {
         Ok(process) => Rc::new(process),
@@ -107,8 +108,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
             net.post(number, encode(&Request::CheckDatabases));
         }
     };
-    let reload =
-        |databases: Arc<Databases<SimEnv>>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
+    let reload = |databases: Arc<Databases>| Arc::new(move |_, switch: &dyn Fn()| databases.reopen(switch)) as _;
     let started =
         process.node.start(process.databases.iter().cloned().map(reload).collect(), Arc::new(on_leader_change));
     process.record(started.map_err(|error| Error::io("start threads of", &shared.dir(number), error)));
@@ -126,7 +126,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
     process.record(process.node.failure().map_or(closed, Err));
 }
 
-fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Process> {
+fn open(env: &Env, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Process> {
     let shape = shared.shape;
     let memtable_bytes = shape.memtable_bytes;
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
@@ -150,7 +150,7 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
     let databases = if shared.has_databases { open_databases(&node)? } else { Vec::new() };
 
     let group = |group| LocalGroup {
-        lock: Mutex::<SimEnv, _>::new(()),
+        lock: Mutex::new(()),
         revision: Cell::new(0),
         settled: Cell::new(0),
         generation: Cell::new(node.store(group).generation()),
@@ -330,7 +330,7 @@ impl Process {
         // The callback must be `Send`, so it reaches the checkers as an event.
         let on_confirmed = move |outcome| {
             if outcome == Confirmation::Reached {
-                SimEnv::RUNNING.observe(&request);
+                hooks::observe(&request);
             }
             then(outcome);
         };

@@ -12,7 +12,8 @@ use super::shared::{DRIVER_ADDRESS, Shared};
 use crate::check::linear::Call;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
-use aidb_sim::SimEnv;
+use aidb_sim::Simulated;
+use aidb_sim::runtime::nodes::{crash_nodes, end_faults, end_left, loss};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ const RECOVERY_POLLS: u32 = 400;
 const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
-    let dead = env.end_faults(shared.shape.nodes);
+pub(super) fn heal(env: &Env, shared: &Rc<Shared>) {
+    let dead = end_faults(shared.shape.nodes);
     shared.with(|state| {
         state.crashes.clear();
         state.is_healing = true;
@@ -33,7 +34,7 @@ pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
         recover_majority_first(env, shared, dead);
     }
 
-    env.end_left();
+    end_left();
     await_recovery(env, shared);
     if shared.has_databases && !shared.is_fixed() {
         await_available_keys(env, shared);
@@ -41,25 +42,25 @@ pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
 }
 
 /// Keeps a minority isolated or `dead` until the other nodes have made progress alone.
-fn recover_majority_first(env: &SimEnv, shared: &Rc<Shared>, mut dead: Vec<u8>) {
+fn recover_majority_first(env: &Env, shared: &Rc<Shared>, mut dead: Vec<u8>) {
     if shared.with(|state| state.intact.len()) < shared.shape.nodes.into() {
         // A node that lost its disk needs all of its peers to recover.
-        env.end_left();
+        end_left();
         dead.clear();
     }
     shared.with(|state| state.dead.clone_from(&dead));
     for node in dead {
-        env.crash_nodes(Some(node), Some(env.loss(node.into())));
+        crash_nodes(Some(node), Some(loss(node.into())));
     }
     await_available_keys(env, shared);
 
-    env.end_left();
+    end_left();
     shared.with(|state| state.dead.clear());
     await_convergence(env, shared, RECOVERY_POLLS / 2);
 }
 
 /// Waits until every group has reached its target, committed a write and converged.
-pub(super) fn await_recovery(env: &SimEnv, shared: &Rc<Shared>) {
+pub(super) fn await_recovery(env: &Env, shared: &Rc<Shared>) {
     for group in shared.groups() {
         let before = shared.group(group, |group| group.versions.committed());
         let has_recovered =
@@ -72,7 +73,7 @@ pub(super) fn await_recovery(env: &SimEnv, shared: &Rc<Shared>) {
     await_convergence(env, shared, RECOVERY_POLLS);
 }
 
-fn await_available_keys(env: &SimEnv, shared: &Rc<Shared>) {
+fn await_available_keys(env: &Env, shared: &Rc<Shared>) {
     let deadline = env.now().after(AVAILABILITY_TIMEOUT);
     let remaining = || deadline.since(env.now());
     let keys: Vec<u8> = shared.with(|state| state.histories.keys().copied().collect());
@@ -90,7 +91,7 @@ fn await_available_keys(env: &SimEnv, shared: &Rc<Shared>) {
     }
 }
 
-fn await_convergence(env: &SimEnv, shared: &Shared, polls_max: u32) {
+fn await_convergence(env: &Env, shared: &Shared, polls_max: u32) {
     let mut polls = 0;
     while let Some(group) = shared.groups().find(|group| !has_converged(shared, *group)) {
         polls += 1;
@@ -127,7 +128,7 @@ pub(super) fn has_converged(shared: &Shared, group: usize) -> bool {
     })
 }
 
-pub(super) fn report_stuck(env: &SimEnv, shared: &Shared, group: usize, goal: &str) -> ! {
+pub(super) fn report_stuck(env: &Env, shared: &Shared, group: usize, goal: &str) -> ! {
     let target = shared.group(group, |group| group.placement.target());
     let mut message = format!("group {group} does not {goal} after the last fault\n  {target:?}");
     for process in shared.nodes().into_iter().filter_map(|node| shared.process(node)) {

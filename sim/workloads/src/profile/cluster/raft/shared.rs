@@ -17,10 +17,12 @@ use crate::profile::steps::{Segment, Step, split};
 use aidb::Error;
 use aidb_consensus::raft::format::State as LogState;
 use aidb_consensus::raft::{GroupId, Members};
+use aidb_env::Env;
 use aidb_sim::runtime::env::tell;
 use aidb_sim::runtime::net::SimNet;
+use aidb_sim::runtime::nodes::durable_log_of;
 use aidb_sim::runtime::scheduler::NODES_MAX;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -219,7 +221,7 @@ impl Shared {
         let read = |files: &[&[u8]]| Durable::read(files.iter().copied());
         let durable = match self.process(node) {
             Some(process) => process.transport.durable(),
-            None => SimEnv::RUNNING.durable_log_of(node, &self.dir(node).join("raft"), read),
+            None => durable_log_of(node, &self.dir(node).join("raft"), read),
         };
         durable.state(GroupId::at(group))
     }
@@ -233,6 +235,6 @@ impl Shared {
 /// Ends the run if a checker has failed.
 pub(super) fn enforce(kind: &str, verdict: Result<(), String>) {
     if let Err(message) = verdict {
-        SimEnv::RUNNING.violation(kind, message);
+        Env::current().violation(kind, message);
     }
 }

@@ -14,9 +14,10 @@ use super::shared::{DRIVER_ADDRESS, Shared};
 use super::transport::CheckedTransport;
 use aidb::env::{Env, Net, NodeId};
 use aidb_consensus::raft::wire::format::{MessageKind, decode_messages};
+use aidb_env::hooks;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::runtime::net::SimNet;
-use aidb_sim::{SimEnv, roll};
+use aidb_sim::{Simulated, roll};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -150,7 +151,7 @@ impl ThrottledTransport {
         }
         let call =
             LinkCall { from: self.node, to: to.0 as u8, is_urgent, frame: frame.into(), is_backlogged: false.into() };
-        SimEnv::RUNNING.observe(&call);
+        hooks::observe(&call);
         if let Some(frame) = call.frame.take() {
             self.net.post(call.to, frame);
         }
@@ -173,7 +174,7 @@ impl Net for ThrottledTransport {
 }
 
 /// In some seeds with a tiny log, makes a follower need entries, a snapshot or a repair, and slows its link down.
-pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
+pub(super) fn run(env: &Env, shared: &Rc<Shared>) {
     let mut random = Salted::new(roll(shared.seed, "slow link", 0));
     if shared.is_fixed() || !random.one_in(SEEDS_ONE_IN) {
         return;
@@ -199,7 +200,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
     }
 
     // A transfer rightly starts over if a probe and its answer wait behind the socket buffers for longer than this.
-    let idle_ms = env.limit("raft.snapshot_idle_ms", 30_000) as u32;
+    let idle_ms = hooks::limit("raft.snapshot_idle_ms", 30_000) as u32;
     let ticks_max = idle_ms / TICK.as_millis() as u32 / (2 * (BUFFERED_FRAGMENTS + 1));
     let ticks_per_fragment = random.pick(&TICKS_PER_FRAGMENT).min(ticks_max);
     env.tell(|| format!("from node {leader} to node {follower}, a fragment takes {:?}", TICK * ticks_per_fragment));
@@ -234,7 +235,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
 }
 
 /// Removes every reason for leadership to move. Returns the leader and a follower that its quorum does not need.
-fn stabilize(env: &SimEnv, shared: &Rc<Shared>, net: SimNet) -> (u8, u8) {
+fn stabilize(env: &Env, shared: &Rc<Shared>, net: SimNet) -> (u8, u8) {
     let nodes = shared.nodes();
     for node in &nodes {
         // A restart clears reported corruption.

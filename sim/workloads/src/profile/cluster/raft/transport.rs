@@ -6,7 +6,7 @@ use crate::check::confirmed::Acknowledged;
 use crate::check::promise::{Durable, DurableCache, Lost};
 use crate::check::snapshot_chunks::ChunkRequests;
 use aidb_consensus::raft::wire::format::decode_messages;
-use aidb_sim::SimEnv;
+use aidb_sim::runtime::nodes::durable_log_of;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -35,7 +35,7 @@ impl CheckedTransport {
     /// Returns the part of the node's log that survives a power loss.
     pub(super) fn durable(&self) -> Durable {
         let mut cache = self.durable.lock().expect("the checker does not panic");
-        SimEnv::RUNNING.durable_log_of(self.node, &self.log, |files| cache.update(files).clone())
+        durable_log_of(self.node, &self.log, |files| cache.update(files).clone())
     }
 
     /// Checks a frame that the node is about to send.

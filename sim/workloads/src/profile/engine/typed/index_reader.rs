@@ -12,7 +12,6 @@ use crate::profile::engine::space::{Bytes, Entries, Pair, Reader};
 use aidb::async_db::AsyncIndexedView;
 use aidb::typed::{IndexView, MapView};
 use aidb::{Postcard, Readable, Result};
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,7 +74,7 @@ impl<R: Readable> Indexes for BlockingIndexes<'_, R> {
 
 pub(super) struct AsyncIndexes<'a> {
     pub(super) rows: AsyncMapReader<'a, Row>,
-    pub(super) view: AsyncIndexedView<MapKey, Row, Postcard, SimEnv>,
+    pub(super) view: AsyncIndexedView<MapKey, Row, Postcard>,
 }
 
 impl Indexes for AsyncIndexes<'_> {

@@ -20,9 +20,8 @@ use crate::profile::engine::recorder::DIR;
 use crate::profile::engine::space::{Bytes, Reader, Source, Space, Unindexed, WriteFuture};
 use aidb::async_db::AsyncIndexedView;
 use aidb::{
-    AsyncDb, AsyncIndexedMap, Engine, ErrorKind, Index, IndexedMap, Keyspace, MapDef, Postcard, Result, Transaction,
+    AsyncDb, AsyncIndexedMap, DB, ErrorKind, Index, IndexedMap, Keyspace, MapDef, Postcard, Result, Transaction,
 };
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -98,10 +97,10 @@ pub(super) fn group(id: KeyId) -> IndexKey {
 }
 
 pub(super) struct IndexedSpace {
-    map: IndexedMap<MapKey, Row, Postcard, SimEnv>,
+    map: IndexedMap<MapKey, Row, Postcard>,
     /// Present if the workload uses the async API.
-    async_map: Option<AsyncIndexedMap<MapKey, Row, Postcard, SimEnv>>,
-    keyspace: Keyspace<SimEnv>,
+    async_map: Option<AsyncIndexedMap<MapKey, Row, Postcard>>,
+    keyspace: Keyspace,
     rows: Rows,
     release: u32,
 }
@@ -147,8 +146,8 @@ fn definition(name: &str, release: u32) -> MapDef<'_, MapKey, Row, Postcard> {
 impl IndexedSpace {
     /// Starts `release` of the application. If the map `moves`, release 1 renames it.
     pub(super) fn open(
-        engine: &Engine<SimEnv>,
-        db: Option<&AsyncDb<SimEnv>>,
+        engine: &DB,
+        db: Option<&AsyncDb>,
         keys: Arc<Keys>,
         release: u32,
         moves: bool,
@@ -183,7 +182,7 @@ impl IndexedSpace {
         Ok(Arc::new(IndexedSpace { map, async_map, keyspace, rows: Rows { keys, version: version(release) }, release }))
     }
 
-    fn async_map(&self) -> &AsyncIndexedMap<MapKey, Row, Postcard, SimEnv> {
+    fn async_map(&self) -> &AsyncIndexedMap<MapKey, Row, Postcard> {
         self.async_map.as_ref().expect("the workload uses the async API")
     }
 
@@ -245,7 +244,7 @@ macro_rules! apply {
 }
 
 impl Space for IndexedSpace {
-    fn keyspace(&self) -> Option<&Keyspace<SimEnv>> {
+    fn keyspace(&self) -> Option<&Keyspace> {
         Some(&self.keyspace)
     }
 
@@ -257,7 +256,7 @@ impl Space for IndexedSpace {
         Box::pin(async move { apply!(self, self.async_map(), edit, .await) })
     }
 
-    fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()> {
+    fn apply_in(&self, txn: &mut Transaction, edit: Edit) -> Result<()> {
         // An update keeps the expiry of the put before it. It cannot fail as a duplicate, because it takes no seat.
         if let Edit::Put { key, stamp, ttl } = edit
             && stamp.step % 4 == 1
@@ -269,11 +268,11 @@ impl Space for IndexedSpace {
         apply!(self, txn.map(&self.map), edit)
     }
 
-    fn touch(&self, txn: &mut Transaction<SimEnv>, key: KeyId) -> Result<()> {
+    fn touch(&self, txn: &mut Transaction, key: KeyId) -> Result<()> {
         txn.map(&self.map).update(&map_key(key), |row| row).map(drop)
     }
 
-    fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, _lock: Lock) -> Result<Option<Bytes>> {
+    fn get_locked(&self, txn: &mut Transaction, key: KeyId, _lock: Lock) -> Result<Option<Bytes>> {
         Ok(txn.map(&self.map).get_for_update(&map_key(key))?.map(|row| self.rows.payload::<Row>(row)))
     }
 

@@ -21,11 +21,11 @@ use super::space::Space;
 use super::workload::MapCodec;
 use super::{Shared, may_lack_space};
 use crate::check::value::Keys;
-use aidb::env::{Disk, Env};
+use aidb::env::Env;
 use aidb::lsm::repair_in;
 use aidb::typed::Codec;
-use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Plain, Postcard, RepairOptions, Result};
-use aidb_sim::SimEnv;
+use aidb::{AsyncDb, DB, ErrorKind, Json, MapDef, Plain, Postcard, RepairOptions, Result};
+use aidb_sim::Simulated;
 use aidb_sim::host::{block_on, world};
 use indexed::IndexedSpace;
 use schema::{ExtendedShape, MapKey, REMOVED_FIELDS, Record, ReducedRecord, Shape};
@@ -55,12 +55,7 @@ pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("sequence_ignores_rollback", "a sequence continues from its stored value after a restore or repair"),
 ];
 
-pub(super) fn open(
-    codec: MapCodec,
-    engine: &Engine<SimEnv>,
-    db: Option<&AsyncDb<SimEnv>>,
-    keys: Arc<Keys>,
-) -> Result<Arc<dyn Space>> {
+pub(super) fn open(codec: MapCodec, engine: &DB, db: Option<&AsyncDb>, keys: Arc<Keys>) -> Result<Arc<dyn Space>> {
     match codec {
         MapCodec::Json => TypedSpace::<Json>::open(engine, db, keys),
         MapCodec::Postcard => TypedSpace::<Postcard>::open(engine, db, keys),
@@ -69,18 +64,13 @@ pub(super) fn open(
 }
 
 /// Opens the indexed map as `release` of the application.
-pub(super) fn open_indexed(
-    engine: &Engine<SimEnv>,
-    db: Option<&AsyncDb<SimEnv>>,
-    keys: Arc<Keys>,
-    release: u32,
-) -> Result<Arc<dyn Space>> {
+pub(super) fn open_indexed(engine: &DB, db: Option<&AsyncDb>, keys: Arc<Keys>, release: u32) -> Result<Arc<dyn Space>> {
     let moves = aidb_sim::roll(world().seed(), "the map moves", 0).is_multiple_of(2);
     IndexedSpace::open(engine, db, keys, release, moves)
 }
 
 /// Checks that a map which holds data rejects other types.
-pub(super) fn check_catalog(shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec) -> Result<()> {
+pub(super) fn check_catalog(shared: &Shared, engine: &DB, codec: MapCodec) -> Result<()> {
     if has_injected_corruption() {
         return Ok(());
     }
@@ -99,7 +89,7 @@ pub(super) fn check_catalog(shared: &Shared, engine: &Engine<SimEnv>, codec: Map
 }
 
 /// Returns false if the map's schema rules out `V`.
-fn opens_as<V>(engine: &Engine<SimEnv>) -> Result<bool>
+fn opens_as<V>(engine: &DB) -> Result<bool>
 where
     Postcard: Codec<V>,
 {
@@ -110,7 +100,7 @@ where
 }
 
 /// Opens the map as later releases would, whose value types have changed without a new version.
-fn check_changed_types(shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec) -> Result<()> {
+fn check_changed_types(shared: &Shared, engine: &DB, codec: MapCodec) -> Result<()> {
     match codec {
         MapCodec::Plain => {}
         MapCodec::Postcard => {
@@ -133,7 +123,7 @@ fn check_changed_types(shared: &Shared, engine: &Engine<SimEnv>, codec: MapCodec
 }
 
 /// Repairs a checkpoint that has lost its `CURRENT` file, which must cost neither entries nor types.
-pub(super) fn check_repair(env: &SimEnv, shared: &Shared, opened: &Opened, codec: MapCodec) -> Result<()> {
+pub(super) fn check_repair(env: &Env, shared: &Shared, opened: &Opened, codec: MapCodec) -> Result<()> {
     const COPY: &str = "/typed-copy";
     if has_injected_corruption() || may_lack_space(env) {
         return Ok(());

@@ -10,7 +10,6 @@ use crate::profile::engine::space::{Bytes, Entries, Pair, Reader};
 use aidb::async_db::AsyncMapView;
 use aidb::typed::MapView;
 use aidb::{Readable, Result};
-use aidb_sim::SimEnv;
 use aidb_sim::host::block_on;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -118,7 +117,7 @@ impl<S: Schema, R: Readable> Reader for MapReader<'_, S, R> {
 }
 
 pub(super) struct AsyncMapReader<'a, S: Schema> {
-    pub(super) view: AsyncMapView<MapKey, S::Value, S::Codec, SimEnv>,
+    pub(super) view: AsyncMapView<MapKey, S::Value, S::Codec>,
     pub(super) poller: &'a Poller,
     pub(super) rows: &'a Rows,
 }

@@ -10,16 +10,17 @@ use crate::profile::engine::space::{Bytes, Event, Events, Reader, Source, Space,
 use crate::profile::engine::watcher::AnyWatcher;
 use aidb::async_db::{AsyncMapView, AsyncSnapshot};
 use aidb::lsm::CommitInfo;
-use aidb::{AsyncDb, AsyncMap, Engine, ErrorKind, Keyspace, Map, MapDef, Result, Snapshot, Transaction};
+use aidb::{AsyncDb, AsyncMap, DB, ErrorKind, Keyspace, Map, MapDef, Result, Snapshot, Transaction};
 use aidb::{WatchEvent, WriteBatch};
-use aidb_sim::SimEnv;
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::host::block_on;
 use std::sync::Arc;
 
 pub(super) struct TypedSpace<S: Schema> {
-    map: Map<MapKey, S::Value, S::Codec, SimEnv>,
+    map: Map<MapKey, S::Value, S::Codec>,
     /// Present if the workload uses the async API.
-    async_map: Option<AsyncMap<MapKey, S::Value, S::Codec, SimEnv>>,
+    async_map: Option<AsyncMap<MapKey, S::Value, S::Codec>>,
     rows: Rows,
 }
 
@@ -50,25 +51,21 @@ macro_rules! apply_with_lossy_put {
             && let Some(lossy) = S::lossy()
             && !$map.put(&map_key(key), &lossy).is_err_and(|error| *error.kind() == ErrorKind::InvalidArgument)
         {
-            SimEnv::RUNNING.violation("wrong-report", "a lossy value was not rejected");
+            Env::current().violation("wrong-report", "a lossy value was not rejected");
         }
         Ok(())
     }};
 }
 
 impl<S: Schema> TypedSpace<S> {
-    pub(super) fn open(
-        engine: &Engine<SimEnv>,
-        db: Option<&AsyncDb<SimEnv>>,
-        keys: Arc<Keys>,
-    ) -> Result<Arc<dyn Space>> {
+    pub(super) fn open(engine: &DB, db: Option<&AsyncDb>, keys: Arc<Keys>) -> Result<Arc<dyn Space>> {
         let async_map = db.map(|db| block_on(db.map(MapDef::new(MAP_NAME)))).transpose()?;
         let map =
             async_map.as_ref().map_or_else(|| engine.map(MapDef::new(MAP_NAME)), |map| Ok(map.as_ref().clone()))?;
         Ok(Arc::new(Self { map, async_map, rows: Rows { keys, version: 0 } }))
     }
 
-    fn async_map(&self) -> &AsyncMap<MapKey, S::Value, S::Codec, SimEnv> {
+    fn async_map(&self) -> &AsyncMap<MapKey, S::Value, S::Codec> {
         self.async_map.as_ref().expect("the workload uses the async API")
     }
 
@@ -89,7 +86,7 @@ impl<S: Schema> TypedSpace<S> {
 }
 
 impl<S: Schema> Space for TypedSpace<S> {
-    fn keyspace(&self) -> Option<&Keyspace<SimEnv>> {
+    fn keyspace(&self) -> Option<&Keyspace> {
         Some(self.map.raw())
     }
 
@@ -109,12 +106,12 @@ impl<S: Schema> Space for TypedSpace<S> {
         })
     }
 
-    fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()> {
+    fn apply_in(&self, txn: &mut Transaction, edit: Edit) -> Result<()> {
         apply_with_lossy_put!(self, txn.map(&self.map), edit)
     }
 
     /// A typed map has only exclusive locks.
-    fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, _lock: Lock) -> Result<Option<Bytes>> {
+    fn get_locked(&self, txn: &mut Transaction, key: KeyId, _lock: Lock) -> Result<Option<Bytes>> {
         Ok(txn.map(&self.map).get_for_update(&map_key(key))?.map(|value| self.rows.payload::<S>(value)))
     }
 
@@ -147,7 +144,7 @@ impl<S: Schema> Unindexed for TypedSpace<S> {
         self.map.ingest(keys.iter().map(|key| (map_key(*key), self.rows.wrap::<S>(*key, stamp))))
     }
 
-    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot<SimEnv>, Box<dyn Events>)> {
+    fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot, Box<dyn Events>)> {
         let (snapshot, watcher) = match group(span) {
             Some(group) => self.map.watch_prefix(&group),
             None => self.map.watch(bounds(span, &self.rows.keys)),
@@ -155,7 +152,7 @@ impl<S: Schema> Unindexed for TypedSpace<S> {
         Ok((snapshot, self.events(AnyWatcher::Blocking(watcher), buffer_bytes)))
     }
 
-    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot<SimEnv>, Box<dyn Events>)> {
+    fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot, Box<dyn Events>)> {
         let (snapshot, watcher) = match group(span) {
             Some(group) => block_on(self.async_map().watch_prefix(&group)),
             None => block_on(self.async_map().watch(bounds(span, &self.rows.keys))),

@@ -4,8 +4,7 @@ use super::model::{Contents, FOREVER, Item, ItemKey, Rows, Rule};
 use super::releases::{Conversion, DeclaredMap, Definition, Release, Step};
 use aidb::env::Env;
 use aidb::typed::{CodecError, MapBuilder, MapView, StepOutput};
-use aidb::{Engine, Index, IndexedMap, Map, MapDef, Postcard, Readable, Result, Transaction};
-use aidb_sim::SimEnv;
+use aidb::{DB, Index, IndexedMap, Map, MapDef, Postcard, Readable, Result, Transaction};
 use aidb_sim::base::chooser::Salted;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,7 +29,7 @@ const BY_PADDING: [Index<Item, u16>; 2] = [
     Index::new("padding", |item: &Item| item.padding.first().map(|byte| u16::from(*byte))).unverified().version(2),
 ];
 
-type Builder<'a, const INDEXED: bool> = MapBuilder<'a, &'a Engine<SimEnv>, ItemKey, Item, Postcard, INDEXED>;
+type Builder<'a, const INDEXED: bool> = MapBuilder<'a, &'a DB, ItemKey, Item, Postcard, INDEXED>;
 
 fn tags(item: &Item, patch: usize) -> Vec<u8> {
     vec![(item.amount % 4) as u8, if item.amount as usize / 4 % 8 == patch { 5 } else { 4 }]
@@ -45,16 +44,16 @@ fn map_def(name: &str, version: u32) -> MapDef<'_, ItemKey, Item, Postcard> {
 }
 
 /// Returns the number of the release that has last upgraded the maps.
-pub(super) fn stored_release(engine: &Engine<SimEnv>) -> Result<u32> {
+pub(super) fn stored_release(engine: &DB) -> Result<u32> {
     Ok(engine.map_version(RELEASE.name())?.unwrap_or(0))
 }
 
-pub(super) fn is_stored(engine: &Engine<SimEnv>, definition: Definition) -> Result<bool> {
+pub(super) fn is_stored(engine: &DB, definition: Definition) -> Result<bool> {
     Ok(engine.map_version(&map_name(definition.name))? == Some(definition.version))
 }
 
 /// Drops the map `name` at whichever version the skipped releases have left it. Returns false if it is still there.
-pub(super) fn drop_map(engine: &Engine<SimEnv>, name: u32) -> Result<bool> {
+pub(super) fn drop_map(engine: &DB, name: u32) -> Result<bool> {
     let name = map_name(name);
     engine.drop_map(map_def(&name, engine.map_version(&name)?.unwrap_or(1)))?;
     Ok(engine.find_keyspace(&name).is_none())
@@ -89,10 +88,10 @@ impl Build {
         if self.has_rejected_a_row() {
             return Err("the row is rejected".into());
         }
-        Ok(rule.value(item, other, || SimEnv::RUNNING.rand_u64()))
+        Ok(rule.value(item, other, || Env::current().rand_u64()))
     }
 
-    fn declare<'a>(&'a self, engine: &'a Engine<SimEnv>, map: &DeclaredMap, random: &mut Salted) -> Builder<'a, false> {
+    fn declare<'a>(&'a self, engine: &'a DB, map: &DeclaredMap, random: &mut Salted) -> Builder<'a, false> {
         let mut builder = engine.migrate(map_def(&map_name(map.definition.name), map.definition.version));
         let mut conversions = map.conversions.clone();
         random.shuffle(&mut conversions);
@@ -146,8 +145,8 @@ impl Build {
 }
 
 enum Handle {
-    Plain(Map<ItemKey, Item, Postcard, SimEnv>),
-    Indexed(IndexedMap<ItemKey, Item, Postcard, SimEnv>),
+    Plain(Map<ItemKey, Item, Postcard>),
+    Indexed(IndexedMap<ItemKey, Item, Postcard>),
 }
 
 /// Evaluates `$body` with either kind of handle.
@@ -167,7 +166,7 @@ pub(super) struct Maps<'a> {
 
 impl<'a> Maps<'a> {
     /// Upgrades all maps together, with their declarations in a random order.
-    pub(super) fn open(engine: &'a Engine<SimEnv>, build: &'a Build, random: &mut Salted) -> Result<Maps<'a>> {
+    pub(super) fn open(engine: &'a DB, build: &'a Build, random: &mut Salted) -> Result<Maps<'a>> {
         let mut maps = Vec::from_iter(&build.release.maps);
         random.shuffle(&mut maps);
 
@@ -230,7 +229,7 @@ impl<'a> Maps<'a> {
     }
 
     /// Makes the changes from `old` to `new`.
-    pub(super) fn write(&self, transaction: &mut Transaction<SimEnv>, old: &Contents, new: &Contents) -> Result<()> {
+    pub(super) fn write(&self, transaction: &mut Transaction, old: &Contents, new: &Contents) -> Result<()> {
         for (definition, handle) in &self.handles {
             let (old, new) = (&old.maps[definition], &new.maps[definition]);
             for key in old.keys().filter(|key| !new.contains_key(key)) {

@@ -20,8 +20,9 @@ mod releases;
 use super::op::{Level, Release, ShopCall};
 use super::{Shared, may_lack_space};
 use crate::check::value::StepId;
-use aidb::{Durability, Engine, ErrorKind, Map, MapDef, Options, Plain, Result, Sequence, TransactionOptions};
-use aidb_sim::SimEnv;
+use aidb::{DB, Durability, ErrorKind, Map, MapDef, Options, Plain, Result, Sequence, TransactionOptions};
+use aidb_env::Env;
+use aidb_sim::Simulated;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::host::world;
 use aidb_sim::runtime::env::is_damaged;
@@ -102,16 +103,16 @@ impl ShopHistory {
 }
 
 pub(super) struct Shop {
-    engine: Engine<SimEnv>,
-    orders: Map<u64, StepId, Plain, SimEnv>,
-    ids: Sequence<SimEnv>,
+    engine: DB,
+    orders: Map<u64, StepId, Plain>,
+    ids: Sequence,
     /// An upgrade needs the maps to itself.
     is_starting: Cell<bool>,
 }
 
 impl Shop {
     /// Opens the shop, if the workload has one, and starts one of its releases.
-    pub(super) fn open(env: &SimEnv, shared: &Shared, opening: u64) -> Option<Shop> {
+    pub(super) fn open(env: &Env, shared: &Shared, opening: u64) -> Option<Shop> {
         let workload = &shared.plan().workload;
         if !workload.has_shop() {
             return None;
@@ -121,7 +122,7 @@ impl Shop {
         }
 
         let options = Options { wal: true, compaction_filter: None, ..workload.engine_options(env.incarnation()) };
-        let opened = Engine::open_in(env.clone(), DIR, options).and_then(|engine| {
+        let opened = DB::open_in(env.clone(), DIR, options).and_then(|engine| {
             let (orders, ids) = (engine.map(ORDERS)?, engine.sequence("order IDs")?);
             Ok(Shop { engine, orders, ids, is_starting: Cell::new(false) })
         });

@@ -5,7 +5,6 @@
 
 use super::{Audit, AuditResult, expect_equal, expect_within};
 use crate::profile::node::disks::SECOND;
-use aidb::env::Env;
 
 const WRITE: &str = "set audit.text text";
 const READ: &str = "get audit.text";

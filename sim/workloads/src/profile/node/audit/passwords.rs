@@ -10,7 +10,6 @@ use super::probe::AuditProbe;
 use crate::profile::node::case::Stop;
 use crate::profile::node::client::Client;
 use crate::profile::node::shared::{now_ns, world};
-use aidb::env::Env;
 use aidb_sim::base::chooser::Salted;
 use aidb_sim::roll;
 use aidb_sim::runtime::exemptions::count;

@@ -11,7 +11,7 @@ use crate::profile::node::client::{count_field, field};
 use crate::profile::node::shared::{now_ns, world};
 use crate::profile::node::supervisor::PORT;
 use aidb_redis::command::slot::{SLOTS, part_of};
-use aidb_sim::runtime::disk::DATA_DIR;
+use aidb_sim::runtime::disk::{DATA_DIR, delayed_syncs};
 use aidb_sim::runtime::exemptions::{DISK_OR_STALL, Nodes, is_exempt, since};
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ fn check_keyspace(audit: &Audit<'_>, node: u8, info: &str) -> AuditResult {
 
 fn check_health(audit: &Audit<'_>, node: u8, info: &str) -> AuditResult {
     // A node stays slow until it has seen enough fast syncs, which an idle cluster does not provide.
-    let was_slow = audit.client.env.delayed_syncs(node) > 0 || is_exempt(DISK_OR_STALL, Nodes::One(node), since(0));
+    let was_slow = delayed_syncs(node) > 0 || is_exempt(DISK_OR_STALL, Nodes::One(node), since(0));
     if !(was_slow && field(info, "aidb_health") == "slow") {
         expect_field(info, "aidb_health", "healthy")?;
     }

@@ -7,7 +7,6 @@ use super::probe::{AuditProbe, flatten};
 use super::{Audit, AuditResult};
 use crate::profile::node::client::command;
 use crate::profile::node::supervisor::PORT;
-use aidb::env::Env;
 use std::time::Duration;
 
 const KEY: &str = "audit.transaction";

@@ -35,7 +35,7 @@ fn write(filter: PrefixFilter, users: u64, whole_bytes_max: usize, options: Tabl
     env.get(path).unwrap()
 }
 
-fn open(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Table<TestEnv> {
+fn open(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Table {
     let env = TestEnv::in_memory();
     let path = Path::new("/table");
     env.put(path, bytes);
@@ -44,7 +44,7 @@ fn open(bytes: Vec<u8>, keys: Option<&KeyRing>) -> Table<TestEnv> {
     table
 }
 
-fn assert_filters(table: &Table<TestEnv>, users: u64) {
+fn assert_filters(table: &Table, users: u64) {
     let may_contain = |user: &u64| {
         let low = format!("{user:04}/");
         let high = format!("{user:04}0");

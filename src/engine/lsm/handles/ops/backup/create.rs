@@ -1,4 +1,4 @@
-//! [`Engine::backup`]: adds the engine's current state to a backup directory.
+//! [`DB::backup`]: adds the engine's current state to a backup directory.
 //!
 //! Runs on the caller's thread. Writers, flushes and compactions continue.
 //!
@@ -21,21 +21,21 @@ use crate::base::key::SeqNum;
 use crate::base::logging;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, write_file_atomic};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::crypt::{FileKey, FileKind};
 use crate::lsm::files::identity::format::Owner;
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::handles::ops::files::{copy, read_chunks};
 use crate::lsm::reads::cache::BlockCache;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, hooks, write_file_atomic};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The result of [`Engine::backup`].
+/// The result of [`DB::backup`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupReport {
@@ -66,7 +66,7 @@ impl fmt::Display for BackupReport {
     }
 }
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if
     /// it is missing.
     ///
@@ -106,7 +106,6 @@ impl<E: Env> Engine<E> {
         self.backup_to(dir.as_ref())
     }
 
-    #[inline(never)]
     fn backup_to(&self, dir: &Path) -> Result<BackupReport> {
         let core = self.core();
         core.check_running()?;
@@ -118,16 +117,16 @@ impl<E: Env> Engine<E> {
 }
 
 /// Writes one backup to a locked store.
-struct BackupWriter<'a, E: Env> {
-    core: &'a Core<E>,
-    store: &'a Store<'a, E>,
-    live: LiveFiles<E>,
+struct BackupWriter<'a> {
+    core: &'a Core,
+    store: &'a Store<'a>,
+    live: LiveFiles,
     report: BackupReport,
 }
 
-impl<E: Env> BackupWriter<'_, E> {
+impl BackupWriter<'_> {
     /// Adds the current state of `core` to `store`.
-    fn add(core: &Core<E>, store: &Store<'_, E>) -> Result<BackupReport> {
+    fn add(core: &Core, store: &Store<'_>) -> Result<BackupReport> {
         for dir in [store.dir(), &store.tables_dir(), &store.logs_dir()] {
             let result = core.env.disk().create_dir_all(dir);
             result.map_err(|error| Error::io("create directory", dir, error))?;
@@ -150,8 +149,7 @@ impl<E: Env> BackupWriter<'_, E> {
     }
 
     fn write(mut self, owners: Owners, owner: Owner) -> Result<BackupReport> {
-        let core = self.core;
-        planted!(core.env, "backup_manifest_first" => {
+        planted!("backup_manifest_first" => {
             let tables = self.checksums()?;
             let values = self.blob_checksums()?;
             self.write_manifest(None, tables, values)?;
@@ -172,15 +170,15 @@ impl<E: Env> BackupWriter<'_, E> {
         owners.record(self.store, owner, &tables)?;
         self.write_manifest(log, tables, values)?;
 
-        core.env.reached("lsm.backup");
+        hooks::reached("lsm.backup");
         if self.report.tables_new < self.report.tables {
-            core.env.reached("lsm.backup_shared");
+            hooks::reached("lsm.backup_shared");
         }
         Ok(self.report)
     }
 
     fn sync_tables(&self) -> Result<()> {
-        planted!(self.core.env, "backup_table_not_synced" => return Ok(()));
+        planted!("backup_table_not_synced" => return Ok(()));
         self.store.sync_dir(&self.store.tables_dir())
     }
 
@@ -203,7 +201,7 @@ impl<E: Env> BackupWriter<'_, E> {
     /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest
     /// before the tables.
     fn checksums(&self) -> Result<Vec<TableFile>> {
-        let file = |table: &Arc<Table<E>>| {
+        let file = |table: &Arc<Table>| {
             let file_no = table.info().file_no;
             let bytes = table.info().file_bytes;
             Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? })
@@ -214,7 +212,7 @@ impl<E: Env> BackupWriter<'_, E> {
     }
 
     fn blob_checksums(&self) -> Result<Vec<TableFile>> {
-        let file = |file: &Arc<ValueFile<E>>| {
+        let file = |file: &Arc<ValueFile>| {
             let file_no = file.info().file_no;
             let bytes = file.info().file_bytes;
             Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, file.path(), bytes)? })
@@ -226,7 +224,7 @@ impl<E: Env> BackupWriter<'_, E> {
 
     /// Returns whether the store's copy of `file` at `path` can be read, and still has its checksum.
     fn is_intact(&self, path: &Path, file: &TableFile) -> bool {
-        planted!(self.core.env, "backup_reuses_corrupt_file" => return true);
+        planted!("backup_reuses_corrupt_file" => return true);
         let crc = checksum(&self.core.env, path, file.bytes);
         let is_intact = crc.is_ok_and(|crc| crc == file.crc);
         if !is_intact {
@@ -252,7 +250,7 @@ impl<E: Env> BackupWriter<'_, E> {
         Ok(files)
     }
 
-    fn copy_blob_file(&self, source: &ValueFile<E>, file: &TableFile) -> Result<()> {
+    fn copy_blob_file(&self, source: &ValueFile, file: &TableFile) -> Result<()> {
         let temporary = self.store.temporary_path(file.file_no);
         copy(&self.core.env, source.path(), &temporary, file.bytes, &mut |_| ())?;
         let keys = self.core.options.encryption.as_ref();
@@ -305,7 +303,7 @@ impl<E: Env> BackupWriter<'_, E> {
         Ok(tables)
     }
 
-    fn copy_table(&self, table: &Table<E>) -> Result<TableFile> {
+    fn copy_table(&self, table: &Table) -> Result<TableFile> {
         let file_no = table.info().file_no;
         let bytes = table.info().file_bytes;
         let temporary = self.store.temporary_path(file_no);
@@ -340,7 +338,7 @@ impl<E: Env> BackupWriter<'_, E> {
 }
 
 /// Checksums a file's first `bytes` bytes.
-pub(super) fn checksum<E: Env>(env: &E, path: &Path, bytes: u64) -> Result<u64> {
+pub(super) fn checksum(env: &Env, path: &Path, bytes: u64) -> Result<u64> {
     let mut crc = Crc64::new();
     read_chunks(env, path, bytes, &mut |chunk| {
         crc.update(chunk);

@@ -8,18 +8,17 @@ use super::store::Store;
 use crate::base::checksum::Crc64;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
-use crate::env::CurrentEnv;
-use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::lsm::config::knobs;
 use crate::lsm::files::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing, TAG_BYTES};
+use aidb_env::{File, OpenMode, SyncKind};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// Writes a backup's log file.
-pub(super) struct LogWriter<E: Env> {
+pub(super) struct LogWriter {
     path: PathBuf,
     number: u64,
-    file: <E::Disk as Disk>::File,
+    file: File,
     key: Option<FileKey>,
     buffer: Vec<u8>,
     written: u64,
@@ -27,10 +26,10 @@ pub(super) struct LogWriter<E: Env> {
     records: u64,
 }
 
-impl<E: Env> LogWriter<E> {
+impl LogWriter {
     /// Creates the log for backup `number`, replacing any left by an interrupted backup. If `keys` is given, its
     /// current key encrypts the log.
-    pub(super) fn create(store: &Store<'_, E>, number: u64, keys: Option<&KeyRing>) -> Result<LogWriter<E>> {
+    pub(super) fn create(store: &Store<'_>, number: u64, keys: Option<&KeyRing>) -> Result<LogWriter> {
         let path = store.log_path(number);
         store.remove(&path)?;
         let opened = store.env.disk().open(&path, OpenMode::CreateNew);
@@ -54,7 +53,7 @@ impl<E: Env> LogWriter<E> {
         self.buffer.extend_from_slice(&log_record_header(self.number, offset, stored));
         self.buffer.extend_from_slice(stored);
         self.records += 1;
-        if knobs::BACKUP_LOG_BUFFER_BYTES.is_reached(&CurrentEnv, self.buffer.len()) { self.write() } else { Ok(()) }
+        if knobs::BACKUP_LOG_BUFFER_BYTES.is_reached(self.buffer.len()) { self.write() } else { Ok(()) }
     }
 
     fn write(&mut self) -> Result<()> {
@@ -80,8 +79,8 @@ impl<E: Env> LogWriter<E> {
 /// # Errors
 /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset, [`Key`](crate::ErrorKind::Key) if a key is
 /// missing or wrong, an I/O error, or any error from `visit`.
-pub(super) fn read_log<E: Env>(
-    store: &Store<'_, E>,
+pub(super) fn read_log(
+    store: &Store<'_>,
     number: u64,
     log: &LogFile,
     keys: Option<&KeyRing>,
@@ -142,7 +141,7 @@ pub(super) fn read_log<E: Env>(
     Err(corrupt((0, "the log is intact but does not match the backup manifest")))
 }
 
-fn read<const N: usize>(file: &impl DiskFile, path: &Path, offset: u64) -> Result<[u8; N]> {
+fn read<const N: usize>(file: &File, path: &Path, offset: u64) -> Result<[u8; N]> {
     let mut bytes = [0; N];
     match file.read_exact_at(&mut bytes, offset) {
         Ok(()) => Ok(bytes),

@@ -2,7 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `create` | [`Engine::backup`](crate::Engine::backup): adds the current state |
+//! | `create` | [`DB::backup`](crate::DB::backup): adds the current state |
 //! | `restore` | [`restore`]: creates an engine's directory from a backup |
 //! | `verify` | [`verify`]: reads every byte |
 //! | `purge` | [`purge`]: keeps the newest ones |
@@ -39,7 +39,7 @@ pub use verify::{VerifyReport, verify, verify_in};
 
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
+use aidb_env::Env;
 use std::fmt;
 use std::path::Path;
 use store::Store;
@@ -84,14 +84,14 @@ pub struct Backups {
 /// # Errors
 /// The directory cannot be listed. Corrupt manifests are reported in [`Backups::problems`].
 pub fn list(dir: impl AsRef<Path>) -> Result<Backups> {
-    list_in(&StdEnv, dir)
+    list_in(&Env::current(), dir)
 }
 
 /// Like [`list`], but runs in `env`.
 ///
 /// # Errors
 /// Same as [`list`].
-pub fn list_in<E: Env>(env: &E, dir: impl AsRef<Path>) -> Result<Backups> {
+pub fn list_in(env: &Env, dir: impl AsRef<Path>) -> Result<Backups> {
     let store = Store::new(env, dir.as_ref());
     let mut backups = Backups::default();
     for number in store.numbers()? {

@@ -13,11 +13,11 @@
 use super::format::TableFile;
 use super::store::Store;
 use crate::base::{Error, Result};
-use crate::env::{Env, read_file, write_file_atomic};
 use crate::lsm::core::state::Core;
 use crate::lsm::files::identity::format::{Owner, decode_owners, encode_owners};
 use crate::lsm::files::identity::{Identity, new_id};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{read_file, write_file_atomic};
 use std::io;
 use std::path::Path;
 
@@ -25,7 +25,7 @@ use std::path::Path;
 pub(super) struct Owners(Vec<Owner>);
 
 impl Owners {
-    pub(super) fn read<E: Env>(store: &Store<'_, E>) -> Result<Owners> {
+    pub(super) fn read(store: &Store<'_>) -> Result<Owners> {
         let path = store.owners_path();
         let bytes = match read_file(store.env.disk(), &path) {
             Ok(bytes) => bytes,
@@ -52,7 +52,7 @@ impl Owners {
     }
 
     /// Returns the ID under which `core` adds backups to `store`, or fails if it may not.
-    pub(super) fn admit<E: Env>(&self, core: &Core<E>, store: &Store<'_, E>) -> Result<u64> {
+    pub(super) fn admit(&self, core: &Core, store: &Store<'_>) -> Result<u64> {
         let mut identity = core.change_identity(&|identity| match identity.id {
             0 => Identity { id: new_id(&core.env), ..identity },
             _ => identity,
@@ -64,7 +64,7 @@ impl Owners {
         }
 
         let Some(current) = self.0.last() else { return Ok(identity.id) };
-        planted!(core.env, "backup_accepts_any_database" => return Ok(identity.id));
+        planted!("backup_accepts_any_database" => return Ok(identity.id));
         let seniority = |id| self.0.iter().position(|owner| owner.id == id);
         let is_admitted = match seniority(identity.id) {
             Some(own) => Some(own) <= seniority(current.id),
@@ -83,7 +83,7 @@ impl Owners {
     }
 
     /// Durably records that `owner` makes its first or next backup, which has these `tables`.
-    pub(super) fn record<E: Env>(mut self, store: &Store<'_, E>, mut owner: Owner, tables: &[TableFile]) -> Result<()> {
+    pub(super) fn record(mut self, store: &Store<'_>, mut owner: Owner, tables: &[TableFile]) -> Result<()> {
         match self.0.last_mut() {
             Some(current) if current.id == owner.id && current.dir == owner.dir => return Ok(()),
             Some(current) if current.id == owner.id => current.dir = owner.dir,
@@ -101,13 +101,13 @@ impl Owners {
 }
 
 /// Returns whether the database's files were copied from `original`, which is still there.
-fn is_copy_of<E: Env>(core: &Core<E>, identity: Identity, original: &Path) -> Result<bool> {
+fn is_copy_of(core: &Core, identity: Identity, original: &Path) -> Result<bool> {
     let has_same_id = || Identity::read(&core.env, original).is_ok_and(|other| other.id == identity.id);
     Ok(original != core.dir && has_same_id() && !core.is_own_dir(original)?)
 }
 
 /// Returns the start of the chain of backups in which each shares a table with the next, and the last with `tables`.
-fn first_related_backup<E: Env>(store: &Store<'_, E>, tables: &[TableFile]) -> Result<Option<u64>> {
+fn first_related_backup(store: &Store<'_>, tables: &[TableFile]) -> Result<Option<u64>> {
     let mut first = None;
     let mut next_tables = tables.to_vec();
     for number in store.numbers()?.into_iter().rev() {

@@ -6,8 +6,8 @@ use super::owners::Owners;
 use super::store::Store;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
-use crate::env::{Env, StdEnv};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, hooks};
 use std::fmt;
 use std::path::Path;
 
@@ -50,19 +50,18 @@ impl fmt::Display for PurgeReport {
 /// # Durability
 /// The removal of a backup's manifest is durable before any file of the backup is removed.
 pub fn purge(dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
-    purge_in(&StdEnv, dir, keep)
+    purge_in(&Env::current(), dir, keep)
 }
 
 /// Like [`purge`], but runs in `env`.
 ///
 /// # Errors
 /// Same as [`purge`].
-pub fn purge_in<E: Env>(env: &E, dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
+pub fn purge_in(env: &Env, dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
     purge_dir(env, dir.as_ref(), keep)
 }
 
-#[inline(never)]
-fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
+fn purge_dir(env: &Env, dir: &Path, keep: usize) -> Result<PurgeReport> {
     if keep == 0 {
         return Err(Error::invalid_argument("keep is 0, must be at least 1; to keep nothing remove the directory"));
     }
@@ -79,7 +78,7 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     let mut counts = SortedMap::<u64, usize>::new();
     let (kept, old): (Vec<u64>, Vec<u64>) = store.numbers()?.into_iter().rev().partition(|number| {
         let owner = owners.of_backup(*number);
-        planted!(env, "backup_purge_ignores_owners" => let owner = 0);
+        planted!("backup_purge_ignores_owners" => let owner = 0);
         let count = counts.get(&owner).map_or(1, |newer| newer + 1);
         counts.insert(owner, count);
         count <= keep
@@ -112,13 +111,13 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     remove_unreferenced(&store, &tables, &blobs, &logs, &mut report)?;
     store.remove_temporary()?;
     if report.backups > 0 {
-        env.reached("lsm.backup_purged");
+        hooks::reached("lsm.backup_purged");
     }
     Ok(report)
 }
 
 /// Checks the files of backup `number`, so that it does not displace the last one that can be restored.
-fn check_intact<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Outline) -> Result<()> {
+fn check_intact(store: &Store<'_>, number: u64, manifest: &Outline) -> Result<()> {
     let tables = manifest.tables.iter().map(|file| (store.table_path(file), file.bytes, file.crc));
     let blobs = manifest.values.iter().map(|file| (store.value_path(file), file.bytes, file.crc));
     let log = manifest.log.map(|log| (store.log_path(number), log.bytes, log.crc));
@@ -135,8 +134,8 @@ fn check_intact<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Outline) -
 type FileSet = SortedSet<(u64, u64)>;
 
 /// Removes the tables, blob files and logs that are not in these sets.
-fn remove_unreferenced<E: Env>(
-    store: &Store<'_, E>,
+fn remove_unreferenced(
+    store: &Store<'_>,
     tables: &FileSet,
     blobs: &FileSet,
     logs: &SortedSet<u64>,

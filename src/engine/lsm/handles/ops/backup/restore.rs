@@ -12,7 +12,6 @@ use super::verify::{verify_table, verify_values};
 use crate::base::checksum::Crc64;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, StdEnv};
 use crate::log::{Frame, FrameKind, Lsn};
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::decode_record;
@@ -20,6 +19,7 @@ use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::{table_path, value_path};
 use crate::lsm::files::identity::Identity;
 use crate::lsm::handles::ops::files::copy;
+use aidb_env::{Env, hooks};
 use std::fmt;
 use std::path::Path;
 
@@ -61,7 +61,7 @@ impl fmt::Display for RestoreReport {
 /// The database is durable once this function returns. After a power loss before then, it is either complete or fails
 /// to open.
 pub fn restore(dir: impl AsRef<Path>, number: Option<u64>, target: impl AsRef<Path>) -> Result<RestoreReport> {
-    restore_in(&StdEnv, dir, number, target, None)
+    restore_in(&Env::current(), dir, number, target, None)
 }
 
 /// Like [`restore`], but runs in `env` and takes the `keys` for an encrypted backup. The new WAL and MANIFEST use the
@@ -69,8 +69,8 @@ pub fn restore(dir: impl AsRef<Path>, number: Option<u64>, target: impl AsRef<Pa
 ///
 /// # Errors
 /// Same as [`restore`]; [`Key`](crate::ErrorKind::Key) if a key is missing or wrong.
-pub fn restore_in<E: Env>(
-    env: &E,
+pub fn restore_in(
+    env: &Env,
     dir: impl AsRef<Path>,
     number: Option<u64>,
     target: impl AsRef<Path>,
@@ -79,9 +79,8 @@ pub fn restore_in<E: Env>(
     restore_dir(env, dir.as_ref(), number, target.as_ref(), keys)
 }
 
-#[inline(never)]
-fn restore_dir<E: Env>(
-    env: &E,
+fn restore_dir(
+    env: &Env,
     dir: &Path,
     number: Option<u64>,
     target: &Path,
@@ -122,15 +121,15 @@ fn restore_dir<E: Env>(
 
         Identity::of_copy(env, parent).write(env, builder.dir())?;
         builder.finish(manifest.manifest_no, &manifest.state)?;
-        env.reached("lsm.restore");
+        hooks::reached("lsm.restore");
         Ok(report)
     })
 }
 
-fn restore_table<E: Env>(
-    store: &Store<'_, E>,
+fn restore_table(
+    store: &Store<'_>,
     table: &TableFile,
-    builder: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let from = store.table_path(table);
@@ -146,10 +145,10 @@ fn restore_table<E: Env>(
     Err(Error::corruption(&from, 0, "the table's checksum does not match the backup manifest"))
 }
 
-fn restore_blob_file<E: Env>(
-    store: &Store<'_, E>,
+fn restore_blob_file(
+    store: &Store<'_>,
     file: &TableFile,
-    builder: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let from = store.value_path(file);
@@ -164,11 +163,11 @@ fn restore_blob_file<E: Env>(
     Err(Error::corruption(&from, 0, "the blob file's checksum does not match the backup manifest"))
 }
 
-fn restore_log<E: Env>(
-    store: &Store<'_, E>,
+fn restore_log(
+    store: &Store<'_>,
     number: u64,
     manifest: &Manifest,
-    builder: &EngineDirBuilder<'_, E>,
+    builder: &EngineDirBuilder<'_>,
     keys: Option<&KeyRing>,
 ) -> Result<()> {
     let Some(log) = &manifest.log else { return Ok(()) };

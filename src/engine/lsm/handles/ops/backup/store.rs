@@ -7,21 +7,21 @@
 use super::format::{Manifest, Outline, TableFile};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, read_file};
 use crate::lsm::files::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::files::file_names::parse_number;
+use aidb_env::{DirEntry, DirLock, Env, read_file};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// A backup directory.
-pub(super) struct Store<'a, E: Env> {
-    pub(super) env: &'a E,
+pub(super) struct Store<'a> {
+    pub(super) env: &'a Env,
     dir: &'a Path,
 }
 
-impl<'a, E: Env> Store<'a, E> {
-    pub(super) fn new(env: &'a E, dir: &'a Path) -> Store<'a, E> {
+impl<'a> Store<'a> {
+    pub(super) fn new(env: &'a Env, dir: &'a Path) -> Store<'a> {
         Store { env, dir }
     }
 
@@ -60,7 +60,7 @@ impl<'a, E: Env> Store<'a, E> {
     }
 
     /// Takes the exclusive lock needed to add or remove backups.
-    pub(super) fn lock(&self) -> Result<<E::Disk as Disk>::DirLock> {
+    pub(super) fn lock(&self) -> Result<DirLock> {
         self.env.disk().lock_dir(self.dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::locked_by(self.dir, &error),
             _ => Error::io("lock", self.dir, error),
@@ -164,11 +164,11 @@ fn parse_table(name: &OsStr, extension: &str, bytes: u64) -> Option<TableFile> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::StdEnv;
 
     #[test]
     fn only_canonical_table_names_parse() {
-        let store = Store::new(&StdEnv, Path::new("/backups"));
+        let env = Env::current();
+        let store = Store::new(&env, Path::new("/backups"));
         let table = TableFile { file_no: 7, bytes: 9, crc: 0xab };
         let path = store.table_path(&table);
         assert_eq!(path, Path::new("/backups/tables/000007-00000000000000ab.sst"));

@@ -9,12 +9,12 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
 use crate::lsm::data::batch::format::decode_record;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::reads::cache::BlockCache;
+use aidb_env::{Env, OpenMode};
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -73,7 +73,7 @@ impl fmt::Display for VerifyReport {
 /// # Errors
 /// The directory cannot be listed. Corruption is returned in the report instead.
 pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
-    verify_in(&StdEnv, dir, None)
+    verify_in(&Env::current(), dir, None)
 }
 
 /// Like [`verify`], but runs in `env` and takes the `keys` for encrypted backups. A missing key is reported as a
@@ -81,12 +81,11 @@ pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
 ///
 /// # Errors
 /// Same as [`verify`].
-pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>) -> Result<VerifyReport> {
+pub fn verify_in(env: &Env, dir: impl AsRef<Path>, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     verify_dir(env, dir.as_ref(), keys)
 }
 
-#[inline(never)]
-fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
+fn verify_dir(env: &Env, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     let store = Store::new(env, dir);
     let mut report = VerifyReport::default();
     let mut listed = SortedSet::new();
@@ -133,8 +132,8 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
 }
 
 /// Reads a whole table and reports any corruption, with its offset if known.
-pub(super) fn verify_table<E: Env>(
-    store: &Store<'_, E>,
+pub(super) fn verify_table(
+    store: &Store<'_>,
     table: &TableFile,
     manifest: Option<&Manifest>,
     keys: Option<&KeyRing>,
@@ -166,7 +165,7 @@ pub(super) fn verify_table<E: Env>(
 }
 
 /// Reads a whole blob file and reports any corruption, with its offset if known.
-pub(super) fn verify_values<E: Env>(store: &Store<'_, E>, file: &TableFile, keys: Option<&KeyRing>) -> Result<()> {
+pub(super) fn verify_values(store: &Store<'_>, file: &TableFile, keys: Option<&KeyRing>) -> Result<()> {
     let path = store.value_path(file);
     let opened = ValueFile::open(store.env, &path, file.file_no, keys, BlockCache::new(0))?;
     opened.records(&mut |_, _, _| Ok(()))?;
@@ -176,7 +175,7 @@ pub(super) fn verify_values<E: Env>(store: &Store<'_, E>, file: &TableFile, keys
     }
 }
 
-fn verify_log<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Manifest, keys: Option<&KeyRing>) -> Result<()> {
+fn verify_log(store: &Store<'_>, number: u64, manifest: &Manifest, keys: Option<&KeyRing>) -> Result<()> {
     let Some(log) = &manifest.log else { return Ok(()) };
     let path = store.log_path(number);
     let mut last = manifest.state.last_seq.unwrap_or_default();

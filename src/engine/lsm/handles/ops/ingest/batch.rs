@@ -4,9 +4,8 @@ use super::install::Purpose;
 use super::{BulkLoad, LoadTarget, OnDuplicate};
 use crate::base::Result;
 use crate::base::sorted_map::SortedMap;
-use crate::env::{Env, StdEnv};
 use crate::lsm::core::commit::CommitInfo;
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::handles::keyspace::Keyspace;
 use std::fmt;
 use std::sync::Arc;
@@ -17,17 +16,17 @@ use std::sync::Arc;
 /// memtable. Keys can come in any order, and the last value for a key wins. Entries in ascending order are written
 /// once. Others are sorted on disk, which needs space for a second copy of them until the commit.
 ///
-/// Start one with [`Engine::ingest_batch`]. Dropping it discards its entries.
+/// Start one with [`DB::ingest_batch`]. Dropping it discards its entries.
 #[must_use = "nothing is visible until `commit` is called"]
-pub struct IngestBatch<'a, E: Env = StdEnv> {
-    engine: &'a Engine<E>,
+pub struct IngestBatch<'a> {
+    engine: &'a DB,
     /// After a failure, this is the error that every later call returns.
-    load: Result<BulkLoad<'a, E>>,
+    load: Result<BulkLoad<'a>>,
     targets: SortedMap<u32, LoadTarget>,
 }
 
-impl<'a, E: Env> IngestBatch<'a, E> {
-    pub(super) fn new(engine: &'a Engine<E>) -> Self {
+impl<'a> IngestBatch<'a> {
+    pub(super) fn new(engine: &'a DB) -> Self {
         IngestBatch { engine, load: Ok(BulkLoad::new(engine.own(), Purpose::Entries)), targets: SortedMap::new() }
     }
 
@@ -44,12 +43,11 @@ impl<'a, E: Env> IngestBatch<'a, E> {
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the key or value exceeds its limit, or if the keyspace
     /// was dropped or has indexes. Otherwise an I/O error. Any error discards the whole batch.
-    pub fn put_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+    pub fn put_in(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         self.add(keyspace, key.as_ref(), value.as_ref())
     }
 
-    #[inline(never)]
-    fn add(&mut self, keyspace: &Keyspace<E>, key: &[u8], value: &[u8]) -> Result<()> {
+    fn add(&mut self, keyspace: &Keyspace, key: &[u8], value: &[u8]) -> Result<()> {
         let load = self.load.as_mut().map_err(|error| error.clone())?;
         let is_own = Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity);
         let target = match self.targets.get(&keyspace.id()) {
@@ -64,7 +62,7 @@ impl<'a, E: Env> IngestBatch<'a, E> {
     /// Makes all entries visible at once. They supersede every write made before or during the call.
     ///
     /// # Errors
-    /// Those of [`put_in`](Self::put_in) and [`Engine::ingest`].
+    /// Those of [`put_in`](Self::put_in) and [`DB::ingest`].
     ///
     /// # Durability
     /// The entries are durable once this method returns. A power loss before then leaves either all of them or none.
@@ -73,7 +71,7 @@ impl<'a, E: Env> IngestBatch<'a, E> {
     }
 }
 
-impl<E: Env> fmt::Debug for IngestBatch<'_, E> {
+impl fmt::Debug for IngestBatch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IngestBatch").field("engine", self.engine).finish_non_exhaustive()
     }

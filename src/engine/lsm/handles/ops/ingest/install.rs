@@ -22,7 +22,6 @@ use super::writer::{TemporaryFiles, WrittenTables};
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Env, EnvCondvar};
 use crate::log::{Append, FrameKind, Lsn};
 use crate::lsm::config::options::Options;
 use crate::lsm::core::commit::{CommitInfo, Leader};
@@ -36,7 +35,8 @@ use crate::lsm::handles::map_support::dependent_trees;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -49,35 +49,35 @@ pub(super) enum Purpose {
     Maps,
 }
 
-pub(super) enum Destination<E: Env> {
-    Existing(Arc<Tree<E>>),
-    New(NewKeyspace<E>),
+pub(super) enum Destination {
+    Existing(Arc<Tree>),
+    New(NewKeyspace),
 }
 
 /// A keyspace whose ID has been staged.
-pub(super) struct NewKeyspace<E: Env> {
+pub(super) struct NewKeyspace {
     pub(super) id: u32,
     pub(super) name: String,
-    pub(super) replaced: Option<Arc<Tree<E>>>,
+    pub(super) replaced: Option<Arc<Tree>>,
 }
 
 /// The tables for one keyspace.
-struct IngestPart<E: Env> {
-    destination: Destination<E>,
+struct IngestPart {
+    destination: Destination,
     /// The range of ingested keys.
     bounds: Bounds,
-    tables: Vec<Table<E>>,
-    values: Vec<Arc<ValueFile<E>>>,
+    tables: Vec<Table>,
+    values: Vec<Arc<ValueFile>>,
 }
 
 /// Changes whose files have been written but not yet installed. Dropping it deletes them.
-pub(super) struct Ingest<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct Ingest<'a> {
+    core: &'a Core,
     purpose: Purpose,
-    parts: Vec<IngestPart<E>>,
-    dropped: Vec<Arc<Tree<E>>>,
+    parts: Vec<IngestPart>,
+    dropped: Vec<Arc<Tree>>,
     has_unsynced_names: bool,
-    files: Vec<TemporaryFiles<'a, E>>,
+    files: Vec<TemporaryFiles<'a>>,
 }
 
 /// The outcome of an attempt to install the tables.
@@ -89,17 +89,17 @@ enum Attempt {
     Done(CommitInfo),
 }
 
-impl<'a, E: Env> Ingest<'a, E> {
-    pub(super) fn new(core: &'a Core<E>, purpose: Purpose) -> Self {
+impl<'a> Ingest<'a> {
+    pub(super) fn new(core: &'a Core, purpose: Purpose) -> Self {
         Ingest { core, purpose, parts: Vec::new(), dropped: Vec::new(), has_unsynced_names: false, files: Vec::new() }
     }
 
-    pub(super) fn check_target(&self, tree: &Tree<E>) -> Result<()> {
+    pub(super) fn check_target(&self, tree: &Tree) -> Result<()> {
         tree.check_not_dropped()?;
         if self.purpose == Purpose::Entries { tree.check_accepts_untyped_writes() } else { Ok(()) }
     }
 
-    pub(super) fn add(&mut self, destination: Destination<E>, written: WrittenTables<'a, E>) {
+    pub(super) fn add(&mut self, destination: Destination, written: WrittenTables<'a>) {
         let WrittenTables { tables, values, files } = written;
         self.files.push(files);
         self.has_unsynced_names |= !tables.is_empty();
@@ -112,7 +112,7 @@ impl<'a, E: Env> Ingest<'a, E> {
         self.parts.push(IngestPart { destination, bounds, tables, values });
     }
 
-    pub(super) fn drop_tree(&mut self, tree: Arc<Tree<E>>) {
+    pub(super) fn drop_tree(&mut self, tree: Arc<Tree>) {
         self.dropped.push(tree);
     }
 
@@ -122,7 +122,6 @@ impl<'a, E: Env> Ingest<'a, E> {
     }
 
     /// Applies the changes, retrying until it succeeds or hits an error.
-    #[inline(never)]
     pub(super) fn install(mut self) -> Result<CommitInfo> {
         let core = self.core;
         core.check_writer()?;
@@ -137,7 +136,7 @@ impl<'a, E: Env> Ingest<'a, E> {
                 Attempt::Retry => {}
                 Attempt::NoRoom(keyspace) => self.wait_for_flush_room(keyspace)?,
                 Attempt::Done(info) => {
-                    core.env.reached("lsm.ingest");
+                    hooks::reached("lsm.ingest");
                     return Ok(info);
                 }
             }
@@ -147,7 +146,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     fn try_install(&mut self) -> Result<Attempt> {
         let core = self.core;
         self.flush_overlap()?;
-        core.env.race_point();
+        hooks::race_point();
         if self.purpose == Purpose::Maps {
             let attempt = core.run_as_leader(|leader| self.install_as_leader(leader));
             core.purge_obsolete();
@@ -165,7 +164,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     }
 
     /// Returns the parts for keyspaces that may already have entries.
-    fn existing(&self) -> impl Iterator<Item = (&Arc<Tree<E>>, &IngestPart<E>)> {
+    fn existing(&self) -> impl Iterator<Item = (&Arc<Tree>, &IngestPart)> {
         self.parts.iter().filter_map(|part| match &part.destination {
             Destination::Existing(tree) => Some((tree, part)),
             Destination::New(_) => None,
@@ -174,7 +173,7 @@ impl<'a, E: Env> Ingest<'a, E> {
 
     /// Flushes the memtables that overlap the ingested ranges.
     fn flush_overlap(&self) -> Result<()> {
-        planted!(self.core.env, "ingest_over_memtable" => return Ok(()));
+        planted!("ingest_over_memtable" => return Ok(()));
         for (tree, part) in self.existing() {
             if tree.current().memtables_overlap(&part.bounds) {
                 self.core.flush_and_wait(Some(tree.id))?;
@@ -196,17 +195,17 @@ impl<'a, E: Env> Ingest<'a, E> {
             }
 
             core.progress.wait(&mut state);
-            planted!(core.env, "ingests_wake_each_other" => break);
+            planted!("ingests_wake_each_other" => break);
         }
         Ok(())
     }
 
-    fn level_in_existing(&self, version: &Version<E>, table: &Table<E>) -> usize {
+    fn level_in_existing(&self, version: &Version, table: &Table) -> usize {
         if self.purpose == Purpose::Maps { 0 } else { lowest_level(version, table.info(), &self.core.options) }
     }
 
     /// Runs as the commit leader. Compactions are suspended, unless they cannot affect the choice of levels.
-    fn install_as_leader(&mut self, leader: &mut Leader<E>) -> Result<Attempt> {
+    fn install_as_leader(&mut self, leader: &mut Leader) -> Result<Attempt> {
         let core = self.core;
         core.check_running()?;
 
@@ -217,8 +216,8 @@ impl<'a, E: Env> Ingest<'a, E> {
             let current = tree.current();
             let in_l0 = part.tables.iter().any(|table| self.level_in_existing(&current.version, table) == 0);
             let needs_flush = current.has_memtables() && (in_l0 || current.memtables_overlap(&part.bounds));
-            planted!(core.env, "ingest_checked_early" => let needs_flush = false);
-            planted!(core.env, "ingest_over_memtable" => let needs_flush = false);
+            planted!("ingest_checked_early" => let needs_flush = false);
+            planted!("ingest_over_memtable" => let needs_flush = false);
             if !needs_flush {
                 versions.push(Arc::clone(&current.version));
                 continue;
@@ -242,7 +241,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     }
 
     /// `versions` has the tables of each [existing](Self::existing) keyspace.
-    fn commit(&mut self, leader: &mut Leader<E>, versions: Vec<Arc<Version<E>>>) -> Result<CommitInfo> {
+    fn commit(&mut self, leader: &mut Leader, versions: Vec<Arc<Version>>) -> Result<CommitInfo> {
         let core = self.core;
         let dropped = self.all_dropped()?;
 
@@ -255,7 +254,7 @@ impl<'a, E: Env> Ingest<'a, E> {
         }
         leader.resolve_last_ingest(core)?;
         let end = self.append_noop_record(SeqNum(before.0 + 1), count)?;
-        leader.begin_ingest(&core.env, seq);
+        leader.begin_ingest(seq);
 
         let switch = self.take_switch(versions, dropped, before, seq);
         let trees = Vec::from_iter(switch.changes.iter().map(|change| Arc::clone(&change.tree)));
@@ -269,7 +268,7 @@ impl<'a, E: Env> Ingest<'a, E> {
             tree.dead.announce(seq);
             tree.dead.forget();
         }
-        planted!(core.env, "ingest_seen_early" => publish());
+        planted!("ingest_seen_early" => publish());
 
         let installed = self.sync_log(end).and_then(|()| switch.commit(core, leader, &publish));
         // The sequence numbers are consumed even if the tables were not installed.
@@ -290,7 +289,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     }
 
     /// Returns every keyspace that the commit drops, each once.
-    fn all_dropped(&self) -> Result<Vec<Arc<Tree<E>>>> {
+    fn all_dropped(&self) -> Result<Vec<Arc<Tree>>> {
         let mut dropped = self.dropped.clone();
         for part in &self.parts {
             if let Destination::New(NewKeyspace { replaced: Some(tree), .. }) = &part.destination {
@@ -308,11 +307,11 @@ impl<'a, E: Env> Ingest<'a, E> {
     /// Numbers the tables from after `before` to `seq`, and chooses their levels.
     fn take_switch(
         &mut self,
-        versions: Vec<Arc<Version<E>>>,
-        dropped: Vec<Arc<Tree<E>>>,
+        versions: Vec<Arc<Version>>,
+        dropped: Vec<Arc<Tree>>,
         before: SeqNum,
         seq: SeqNum,
-    ) -> KeyspaceSwitch<E> {
+    ) -> KeyspaceSwitch {
         let core = self.core;
         let mut switch = KeyspaceSwitch { dropped, created: Vec::new(), changes: Vec::new() };
         let mut versions = versions.into_iter();
@@ -350,7 +349,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     }
 
     fn sync_log(&self, end: Lsn) -> Result<()> {
-        planted!(self.core.env, "ingest_log_not_synced" => return Ok(()));
+        planted!("ingest_log_not_synced" => return Ok(()));
         self.core.check_log_result(self.core.log.sync_to(end))?;
         self.core.pending_syncs.release(end);
         Ok(())
@@ -387,7 +386,7 @@ impl<'a, E: Env> Ingest<'a, E> {
 
 /// Returns the deepest non-cold level that a table can go to without overlapping anything in or above that level. Falls
 /// back to level 0.
-fn lowest_level<E: Env>(version: &Version<E>, info: &TableInfo, options: &Options) -> usize {
+fn lowest_level(version: &Version, info: &TableInfo, options: &Options) -> usize {
     let (top, below) = version.levels().split_first().expect("there are levels");
     if top.iter().any(|table| info.meets(table.info())) {
         return 0;

@@ -9,14 +9,13 @@ use super::sorter::{OnDuplicate, Sorter};
 use super::writer::TableSpec;
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result, while_dropping};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::data::ttl;
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::versions::internal_keyspaces::{self, generated_name, is_internal_keyspace};
 use crate::lsm::versions::tree::provisional_options;
@@ -31,33 +30,33 @@ pub(crate) struct LoadTarget {
     pub(crate) id: u32,
 }
 
-pub(crate) struct BulkLoad<'a, E: Env> {
-    core: &'a Core<E>,
+pub(crate) struct BulkLoad<'a> {
+    core: &'a Core,
     /// The targets that can still take entries.
-    targets: Vec<Option<(Destination<E>, Sorter<'a, E>)>>,
-    ingest: Ingest<'a, E>,
+    targets: Vec<Option<(Destination, Sorter<'a>)>>,
+    ingest: Ingest<'a>,
     pinned_bytes: Arc<AtomicU64>,
     buffered_bytes: usize,
     buffered_bytes_max: usize,
     has_expiring_entries: bool,
-    resources: LoadResources<'a, E>,
+    resources: LoadResources<'a>,
 }
 
 /// What a load returns to the engine when it ends.
-struct LoadResources<'a, E: Env> {
-    core: &'a Core<E>,
+struct LoadResources<'a> {
+    core: &'a Core,
     staged_ids: Vec<u32>,
     /// The memory that the load has taken from the block cache.
     charged_bytes: u64,
 }
 
-impl<'a, E: Env> BulkLoad<'a, E> {
+impl<'a> BulkLoad<'a> {
     /// Starts a load whose owner keeps maps and their indexes consistent.
-    pub(crate) fn of_maps(engine: &'a Engine<E>) -> Self {
+    pub(crate) fn of_maps(engine: &'a DB) -> Self {
         BulkLoad::new(engine.core(), Purpose::Maps)
     }
 
-    pub(super) fn new(core: &'a Core<E>, purpose: Purpose) -> Self {
+    pub(super) fn new(core: &'a Core, purpose: Purpose) -> Self {
         // The buffers grow by doubling, so they take up to a memtable's size.
         let memtable_bytes = core.options_with(&KeyspaceOptions::default()).memtable_bytes;
         BulkLoad {
@@ -66,14 +65,14 @@ impl<'a, E: Env> BulkLoad<'a, E> {
             ingest: Ingest::new(core, purpose),
             pinned_bytes: Arc::default(),
             buffered_bytes: 0,
-            buffered_bytes_max: knobs::SORT_BUFFER_BYTES.lower(&core.env, memtable_bytes as u64 / 2),
+            buffered_bytes_max: knobs::SORT_BUFFER_BYTES.lower(memtable_bytes as u64 / 2),
             has_expiring_entries: false,
             resources: LoadResources { core, staged_ids: Vec::new(), charged_bytes: 0 },
         }
     }
 
     /// Adds a target whose entries supersede those that `keyspace` has.
-    pub(crate) fn add_to(&mut self, keyspace: &Keyspace<E>, on_duplicate: OnDuplicate<'a>) -> Result<LoadTarget> {
+    pub(crate) fn add_to(&mut self, keyspace: &Keyspace, on_duplicate: OnDuplicate<'a>) -> Result<LoadTarget> {
         if !Arc::ptr_eq(keyspace.identity(), &self.core.identity) {
             return Err(Error::invalid_argument("the keyspace and the ingest belong to different engines"));
         }
@@ -89,7 +88,7 @@ impl<'a, E: Env> BulkLoad<'a, E> {
     pub(crate) fn create(
         &mut self,
         name: &str,
-        replaced: Option<&Keyspace<E>>,
+        replaced: Option<&Keyspace>,
         on_duplicate: OnDuplicate<'a>,
     ) -> Result<LoadTarget> {
         let core = self.core;
@@ -110,7 +109,7 @@ impl<'a, E: Env> BulkLoad<'a, E> {
     }
 
     /// Makes the commit drop `keyspace`.
-    pub(crate) fn drop_keyspace(&mut self, keyspace: &Keyspace<E>) {
+    pub(crate) fn drop_keyspace(&mut self, keyspace: &Keyspace) {
         self.ingest.drop_tree(Arc::clone(keyspace.tree()));
     }
 
@@ -134,7 +133,7 @@ impl<'a, E: Env> BulkLoad<'a, E> {
         })
     }
 
-    fn push(&mut self, destination: Destination<E>, spec: TableSpec, on_duplicate: OnDuplicate<'a>) -> LoadTarget {
+    fn push(&mut self, destination: Destination, spec: TableSpec, on_duplicate: OnDuplicate<'a>) -> LoadTarget {
         let target = LoadTarget { at: self.targets.len(), id: spec.keyspace.0 };
         let spec = TableSpec { pinned_bytes: Arc::clone(&self.pinned_bytes), ..spec };
         self.targets.push(Some((destination, Sorter::new(self.core, spec, on_duplicate))));
@@ -142,7 +141,6 @@ impl<'a, E: Env> BulkLoad<'a, E> {
     }
 
     /// Adds an entry that lives until `expiry` on the TTL clock. A [duplicate](OnDuplicate::Fail) reports its `origin`.
-    #[inline(never)]
     pub(crate) fn put(
         &mut self,
         target: LoadTarget,
@@ -173,10 +171,10 @@ impl<'a, E: Env> BulkLoad<'a, E> {
         self.buffered_bytes += sorter.buffered_bytes();
         added?;
 
-        if self.buffered_bytes as u64 * 2 > self.resources.charged_bytes + knobs::CHECK_BYTES.get(&self.core.env) {
+        if self.buffered_bytes as u64 * 2 > self.resources.charged_bytes + knobs::CHECK_BYTES.get() {
             self.resources.charge(self.buffered_bytes as u64 * 2);
         }
-        if knobs::SORT_BUFFER_BYTES.record(&self.core.env, self.buffered_bytes >= self.buffered_bytes_max) {
+        if knobs::SORT_BUFFER_BYTES.record(self.buffered_bytes >= self.buffered_bytes_max) {
             let sorters = self.targets.iter_mut().flatten().map(|(_, sorter)| sorter);
             let largest = sorters.max_by_key(|sorter| sorter.buffered_bytes()).expect("one has the entry");
             self.buffered_bytes -= largest.buffered_bytes();
@@ -186,7 +184,6 @@ impl<'a, E: Env> BulkLoad<'a, E> {
     }
 
     /// Durably writes the tables of the targets so far, which then take no more entries.
-    #[inline(never)]
     pub(crate) fn write_tables(&mut self) -> Result<()> {
         self.buffered_bytes = 0;
         for (destination, sorter) in self.targets.iter_mut().filter_map(Option::take) {
@@ -196,14 +193,13 @@ impl<'a, E: Env> BulkLoad<'a, E> {
     }
 
     /// Applies the whole load atomically and durably.
-    #[inline(never)]
     pub(crate) fn commit(mut self) -> Result<CommitInfo> {
         self.write_tables()?;
         self.ingest.install()
     }
 }
 
-impl<E: Env> LoadResources<'_, E> {
+impl LoadResources<'_> {
     #[cold]
     fn charge(&mut self, bytes: u64) {
         self.core.memory.replace_sort_bytes(self.charged_bytes, bytes);
@@ -212,7 +208,7 @@ impl<E: Env> LoadResources<'_, E> {
     }
 }
 
-impl<E: Env> Drop for LoadResources<'_, E> {
+impl Drop for LoadResources<'_> {
     fn drop(&mut self) {
         while_dropping(|| {
             if self.charged_bytes > 0 {

@@ -25,17 +25,16 @@ pub(crate) use sorter::{Duplicate, OnDuplicate};
 use crate::base::key::ValueKind;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::state::Core;
-use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::db::DB;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::versions::tree::Tree;
 use install::{Destination, Ingest, Purpose};
 use std::sync::Arc;
 use writer::{TableSpec, TableWriter};
 
-impl<E: Env> Engine<E> {
+impl DB {
     /// Atomically bulk-loads entries, which must be in strictly ascending key order. This is the fastest way to load a
     /// lot of data.
     ///
@@ -55,7 +54,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key does not follow the previous one, or if a key or
-    /// value exceeds its limit: nothing has changed. Otherwise as [`Engine::write_opt`].
+    /// value exceeds its limit: nothing has changed. Otherwise as [`DB::write_opt`].
     ///
     /// # Durability
     /// Like [`Durability::Sync`](crate::Durability::Sync), the entries are durable once this method returns. A power
@@ -84,16 +83,16 @@ impl<E: Env> Engine<E> {
     /// batch.commit()?; // both keyspaces or neither
     /// # Ok::<(), aidb::Error>(())
     /// ```
-    pub fn ingest_batch(&self) -> IngestBatch<'_, E> {
+    pub fn ingest_batch(&self) -> IngestBatch<'_> {
         IngestBatch::new(self.here())
     }
 }
 
-impl<E: Env> Keyspace<E> {
-    /// Like [`Engine::ingest`], into this keyspace.
+impl Keyspace {
+    /// Like [`DB::ingest`], into this keyspace.
     ///
     /// # Errors
-    /// Same as [`Engine::ingest`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// Same as [`DB::ingest`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
     pub fn ingest<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
@@ -113,9 +112,9 @@ impl<E: Env> Keyspace<E> {
 }
 
 /// Writes `entries` to tables, and installs them in `tree`.
-fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
-    core: &Core<E>,
-    tree: &Arc<Tree<E>>,
+fn ingest<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    core: &Core,
+    tree: &Arc<Tree>,
     entries: impl Iterator<Item = Result<(K, V)>>,
 ) -> Result<CommitInfo> {
     core.check_writer()?;

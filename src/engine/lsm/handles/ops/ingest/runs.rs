@@ -7,7 +7,6 @@
 use super::writer::{TableSpec, TemporaryFiles};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::env::Env;
 use crate::lsm::core::compaction::picker::table_options;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::internal_iterator::InternalIterator;
@@ -31,20 +30,20 @@ pub(super) struct LoadEntry<'a> {
 pub(super) type TakeEntry<'a> = &'a mut dyn FnMut(LoadEntry<'_>) -> Result<()>;
 
 /// Tables with ascending, distinct keys.
-pub(super) struct SortedRun<'a, E: Env> {
+pub(super) struct SortedRun<'a> {
     pub(super) tables: VecDeque<TableInfo>,
-    pub(super) files: TemporaryFiles<'a, E>,
+    pub(super) files: TemporaryFiles<'a>,
 }
 
-pub(super) struct RunWriter<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct RunWriter<'a> {
+    core: &'a Core,
     spec: TableSpec,
-    builder: Option<TableBuilder<E>>,
-    run: SortedRun<'a, E>,
+    builder: Option<TableBuilder>,
+    run: SortedRun<'a>,
 }
 
-impl<'a, E: Env> RunWriter<'a, E> {
-    pub(super) fn new(core: &'a Core<E>, spec: TableSpec) -> Self {
+impl<'a> RunWriter<'a> {
+    pub(super) fn new(core: &'a Core, spec: TableSpec) -> Self {
         let run = SortedRun { tables: VecDeque::new(), files: TemporaryFiles::new(core) };
         RunWriter { core, spec, builder: None, run }
     }
@@ -61,7 +60,7 @@ impl<'a, E: Env> RunWriter<'a, E> {
         builder.add(key, Tag::new(SeqNum(0), kind), value)
     }
 
-    pub(super) fn finish(mut self) -> Result<SortedRun<'a, E>> {
+    pub(super) fn finish(mut self) -> Result<SortedRun<'a>> {
         self.finish_table()?;
         Ok(self.run)
     }
@@ -86,16 +85,16 @@ impl<'a, E: Env> RunWriter<'a, E> {
 }
 
 /// Reads a run, and deletes each of its tables once it has been read.
-struct RunCursor<'a, E: Env> {
+struct RunCursor<'a> {
     /// The open table, with its file number.
-    table: Option<(u64, TableIterator<E>)>,
+    table: Option<(u64, TableIterator)>,
     origin: Vec<u8>,
     /// The position of the run among those that are merged.
     age: usize,
-    run: SortedRun<'a, E>,
+    run: SortedRun<'a>,
 }
 
-impl<E: Env> RunCursor<'_, E> {
+impl RunCursor<'_> {
     fn entry(&self) -> LoadEntry<'_> {
         let (_, table) = self.table.as_ref().expect("the cursor is at an entry");
         LoadEntry { key: table.key(), kind: table.tag().kind(), value: table.value(), origin: &self.origin }
@@ -106,7 +105,7 @@ impl<E: Env> RunCursor<'_, E> {
     }
 
     /// Moves to the next entry, or at first to the first one. Returns false at the end of the run.
-    fn advance(&mut self, core: &Core<E>) -> Result<bool> {
+    fn advance(&mut self, core: &Core) -> Result<bool> {
         if let Some((_, table)) = &mut self.table {
             table.next()?;
         }
@@ -133,7 +132,7 @@ impl<E: Env> RunCursor<'_, E> {
 }
 
 /// Passes the entries of `runs` to `take` in key order. Equal keys come in the order of their runs.
-pub(super) fn merge<E: Env>(core: &Core<E>, runs: Vec<SortedRun<'_, E>>, take: TakeEntry<'_>) -> Result<()> {
+pub(super) fn merge(core: &Core, runs: Vec<SortedRun<'_>>, take: TakeEntry<'_>) -> Result<()> {
     let cursor = |(age, run)| RunCursor { table: None, origin: Vec::new(), age, run };
     let mut cursors = Vec::from_iter(runs.into_iter().enumerate().map(cursor));
 

@@ -11,12 +11,12 @@ use super::runs::{self, LoadEntry, RunWriter, SortedRun, TakeEntry};
 use super::writer::{TableSpec, TableWriter, WrittenTables};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::format::head_behind;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
-use crate::planted;
+use aidb_env::hooks;
+use aidb_env::planted;
 
 /// What happens to entries with the same key.
 pub(crate) enum OnDuplicate<'a> {
@@ -94,18 +94,18 @@ impl SortBuffer {
     }
 }
 
-pub(super) struct Sorter<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct Sorter<'a> {
+    core: &'a Core,
     on_duplicate: OnDuplicate<'a>,
     /// Until the sort ends, this has only the ascending entries that came before all others.
-    output: TableWriter<'a, E>,
+    output: TableWriter<'a>,
     /// Oldest first, each with the number of merges that it has been through.
-    runs: Vec<(u32, SortedRun<'a, E>)>,
+    runs: Vec<(u32, SortedRun<'a>)>,
     buffer: SortBuffer,
 }
 
-impl<'a, E: Env> Sorter<'a, E> {
-    pub(super) fn new(core: &'a Core<E>, spec: TableSpec, on_duplicate: OnDuplicate<'a>) -> Self {
+impl<'a> Sorter<'a> {
+    pub(super) fn new(core: &'a Core, spec: TableSpec, on_duplicate: OnDuplicate<'a>) -> Self {
         let output = TableWriter::new(core, spec);
         Sorter { core, on_duplicate, output, runs: Vec::new(), buffer: SortBuffer::default() }
     }
@@ -126,7 +126,6 @@ impl<'a, E: Env> Sorter<'a, E> {
     }
 
     /// Writes the buffer out, and frees it.
-    #[inline(never)]
     pub(super) fn spill(&mut self) -> Result<()> {
         let buffer = std::mem::take(&mut self.buffer);
         if buffer.entries.is_empty() {
@@ -136,14 +135,14 @@ impl<'a, E: Env> Sorter<'a, E> {
             return buffer.drain(&mut |entry| self.output.add(entry.key, entry.kind, entry.value));
         }
 
-        self.core.env.reached("lsm.sort_spilled");
+        hooks::reached("lsm.sort_spilled");
         let run = self.write_run(Some(buffer), Vec::new())?;
         self.runs.push((0, run));
 
-        let fan_in = knobs::SORT_FAN_IN.get(&self.core.env);
+        let fan_in = knobs::SORT_FAN_IN.get();
         while let Some(&(tier, _)) = self.runs.last() {
             let in_tier = self.runs.iter().rev().take_while(|(other, _)| *other == tier).count();
-            if !knobs::SORT_FAN_IN.record(&self.core.env, in_tier >= fan_in) {
+            if !knobs::SORT_FAN_IN.record(in_tier >= fan_in) {
                 break;
             }
             let inputs = self.runs.drain(self.runs.len() - in_tier..).map(|(_, run)| run).collect();
@@ -153,8 +152,7 @@ impl<'a, E: Env> Sorter<'a, E> {
         Ok(())
     }
 
-    #[inline(never)]
-    pub(super) fn finish(mut self) -> Result<WrittenTables<'a, E>> {
+    pub(super) fn finish(mut self) -> Result<WrittenTables<'a>> {
         let mut buffer = None;
         let mut inputs = Vec::new();
         if self.is_all_buffered() {
@@ -166,7 +164,7 @@ impl<'a, E: Env> Sorter<'a, E> {
             let (tables, files) = self.output.take_tables()?;
             inputs.push(SortedRun { tables: tables.into(), files });
             inputs.extend(self.runs.drain(..).map(|(_, run)| run));
-            planted!(self.core.env, "ingest_sort_reorders_duplicates" => inputs.reverse());
+            planted!("ingest_sort_reorders_duplicates" => inputs.reverse());
         }
 
         let take: TakeEntry<'_> = &mut |entry| self.output.add(entry.key, entry.kind, entry.value);
@@ -178,7 +176,7 @@ impl<'a, E: Env> Sorter<'a, E> {
         self.runs.is_empty() && self.output.last_key().is_none()
     }
 
-    fn write_run(&self, buffer: Option<SortBuffer>, inputs: Vec<SortedRun<'a, E>>) -> Result<SortedRun<'a, E>> {
+    fn write_run(&self, buffer: Option<SortBuffer>, inputs: Vec<SortedRun<'a>>) -> Result<SortedRun<'a>> {
         let mut writer = RunWriter::new(self.core, self.output.spec().clone());
         read_distinct(self.core, buffer, inputs, &self.on_duplicate, &mut |entry| writer.add(entry))?;
         writer.finish()
@@ -186,10 +184,10 @@ impl<'a, E: Env> Sorter<'a, E> {
 }
 
 /// Passes the entries of `buffer`, or else those of `inputs`, to `take` in key order and with each key once.
-fn read_distinct<E: Env>(
-    core: &Core<E>,
+fn read_distinct(
+    core: &Core,
     buffer: Option<SortBuffer>,
-    inputs: Vec<SortedRun<'_, E>>,
+    inputs: Vec<SortedRun<'_>>,
     on_duplicate: &OnDuplicate<'_>,
     take: TakeEntry<'_>,
 ) -> Result<()> {

@@ -7,7 +7,6 @@
 //! **Tripped by** `ingest_switches_keyspaces_apart`.
 
 use crate::base::Result;
-use crate::env::Env;
 use crate::lsm::core::commit::{Leader, LeaderMemtable};
 use crate::lsm::core::state::{Change, Core};
 use crate::lsm::core::watch::WatchEnd;
@@ -15,27 +14,27 @@ use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::handles::keyspace::{add_tree, release_tree, remove_tree};
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::{Tree, TreeState};
-use crate::planted;
+use aidb_env::planted;
 use std::sync::Arc;
 
 /// A new keyspace, and the one whose place it takes.
-type CreatedTree<E> = (TreeState<E>, Option<Arc<Tree<E>>>);
+type CreatedTree = (TreeState, Option<Arc<Tree>>);
 
-pub(super) struct KeyspaceSwitch<E: Env> {
-    pub(super) dropped: Vec<Arc<Tree<E>>>,
-    pub(super) created: Vec<CreatedTree<E>>,
+pub(super) struct KeyspaceSwitch {
+    pub(super) dropped: Vec<Arc<Tree>>,
+    pub(super) created: Vec<CreatedTree>,
     /// The tables for each existing or created keyspace.
-    pub(super) changes: Vec<Change<E>>,
+    pub(super) changes: Vec<Change>,
 }
 
-impl<E: Env> KeyspaceSwitch<E> {
+impl KeyspaceSwitch {
     /// Records the changes and applies them. `publish` runs once the tables are in place, but before another thread can
     /// lock the MANIFEST and read both them and the visible sequence number.
-    pub(super) fn commit(self, core: &Core<E>, leader: &mut Leader<E>, publish: &dyn Fn()) -> Result<()> {
+    pub(super) fn commit(self, core: &Core, leader: &mut Leader, publish: &dyn Fn()) -> Result<()> {
         let mut manifest = core.manifest.lock();
         core.check_running()?;
         let edit = VersionEdit { trees: self.edits(), ..core.edit_for(&self.changes[0], &manifest) };
-        planted!(core.env, "ingest_switches_keyspaces_apart" => let edit = {
+        planted!("ingest_switches_keyspaces_apart" => let edit = {
             let (first, second) = edit.trees.split_at(edit.trees.len() / 2);
             core.commit_edit(&mut manifest, &VersionEdit { trees: first.to_vec(), ..edit.clone() }, |_| {})?;
             VersionEdit { trees: second.to_vec(), ..edit }

@@ -6,7 +6,6 @@ use crate::base::Result;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sorted_map::SortedSet;
-use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Options;
 use crate::lsm::config::prefix_filter::PrefixFilter;
@@ -18,6 +17,7 @@ use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::versions::internal_keyspaces::CATALOG_KEYSPACE;
 use crate::lsm::versions::tree::Tree;
+use aidb_env::hooks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,7 +33,7 @@ pub(super) struct TableSpec {
 }
 
 impl TableSpec {
-    pub(super) fn of<E: Env>(core: &Core<E>, tree: &Tree<E>) -> TableSpec {
+    pub(super) fn of(core: &Core, tree: &Tree) -> TableSpec {
         TableSpec {
             keyspace: (tree.id, tree.name.clone()),
             options: tree.options(),
@@ -43,20 +43,20 @@ impl TableSpec {
     }
 
     /// Returns true if `builder` should take no further key.
-    pub(super) fn is_full<E: Env>(&self, core: &Core<E>, builder: &TableBuilder<E>) -> bool {
+    pub(super) fn is_full(&self, core: &Core, builder: &TableBuilder) -> bool {
         builder.estimated_bytes() >= self.options.table_bytes
             || core.budget().is_some_and(|budget| builder.memory_bytes() >= budget.builder_bytes())
     }
 }
 
 /// The numbers of files that are deleted when this is dropped.
-pub(super) struct TemporaryFiles<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct TemporaryFiles<'a> {
+    core: &'a Core,
     numbers: Vec<u64>,
 }
 
-impl<'a, E: Env> TemporaryFiles<'a, E> {
-    pub(super) fn new(core: &'a Core<E>) -> Self {
+impl<'a> TemporaryFiles<'a> {
+    pub(super) fn new(core: &'a Core) -> Self {
         TemporaryFiles { core, numbers: Vec::new() }
     }
 
@@ -76,7 +76,7 @@ impl<'a, E: Env> TemporaryFiles<'a, E> {
     }
 }
 
-impl<E: Env> Drop for TemporaryFiles<'_, E> {
+impl Drop for TemporaryFiles<'_> {
     fn drop(&mut self) {
         // After a panic, the next open deletes the files.
         if !self.numbers.is_empty() && !std::thread::panicking() {
@@ -86,26 +86,26 @@ impl<E: Env> Drop for TemporaryFiles<'_, E> {
 }
 
 /// Durable tables that do not overlap, in key order, and their blob files.
-pub(super) struct WrittenTables<'a, E: Env> {
-    pub(super) tables: Vec<Table<E>>,
-    pub(super) values: Vec<Arc<ValueFile<E>>>,
+pub(super) struct WrittenTables<'a> {
+    pub(super) tables: Vec<Table>,
+    pub(super) values: Vec<Arc<ValueFile>>,
     /// Dropped last, when the files are closed.
-    pub(super) files: TemporaryFiles<'a, E>,
+    pub(super) files: TemporaryFiles<'a>,
 }
 
-pub(super) struct TableWriter<'a, E: Env> {
-    core: &'a Core<E>,
+pub(super) struct TableWriter<'a> {
+    core: &'a Core,
     spec: TableSpec,
-    builder: Option<TableBuilder<E>>,
-    tables: Vec<Table<E>>,
+    builder: Option<TableBuilder>,
+    tables: Vec<Table>,
     entries: u64,
     /// Writes large values to blob files. Only `finish` takes it.
-    values: Option<Separator<'a, E>>,
-    files: TemporaryFiles<'a, E>,
+    values: Option<Separator<'a>>,
+    files: TemporaryFiles<'a>,
 }
 
-impl<'a, E: Env> TableWriter<'a, E> {
-    pub(super) fn new(core: &'a Core<E>, spec: TableSpec) -> Self {
+impl<'a> TableWriter<'a> {
+    pub(super) fn new(core: &'a Core, spec: TableSpec) -> Self {
         let values = Some(Separator::new(core, Arc::clone(&spec.options), Arc::default(), SortedSet::new()));
         let files = TemporaryFiles::new(core);
         TableWriter { core, spec, builder: None, tables: Vec::new(), entries: 0, values, files }
@@ -123,9 +123,9 @@ impl<'a, E: Env> TableWriter<'a, E> {
     /// Adds an entry whose key follows the [last one](Self::last_key).
     pub(super) fn add(&mut self, key: &[u8], kind: ValueKind, value: &[u8]) -> Result<()> {
         let core = self.core;
-        if knobs::ENTRIES_BETWEEN_CHECKS.divides(&core.env, self.entries) {
+        if knobs::ENTRIES_BETWEEN_CHECKS.divides(self.entries) {
             core.check_running()?;
-            core.env.yield_point();
+            hooks::yield_point();
         }
         self.entries += 1;
 
@@ -143,7 +143,7 @@ impl<'a, E: Env> TableWriter<'a, E> {
 
     /// Gives up the tables so far, so that their entries can be merged with others and added again. Their blob files
     /// stay with the writer.
-    pub(super) fn take_tables(&mut self) -> Result<(Vec<TableInfo>, TemporaryFiles<'a, E>)> {
+    pub(super) fn take_tables(&mut self) -> Result<(Vec<TableInfo>, TemporaryFiles<'a>)> {
         self.finish_table()?;
         self.spec.pinned_bytes.fetch_sub(self.tables.iter().map(unpartitioned_bytes).sum(), Ordering::Relaxed);
         let infos = self.tables.drain(..).map(|table| table.info().clone()).collect();
@@ -151,8 +151,7 @@ impl<'a, E: Env> TableWriter<'a, E> {
     }
 
     /// Makes the contents of the files durable. Their names are durable once the directory is synced.
-    #[inline(never)]
-    pub(super) fn finish(mut self) -> Result<WrittenTables<'a, E>> {
+    pub(super) fn finish(mut self) -> Result<WrittenTables<'a>> {
         self.finish_table()?;
         self.values.as_mut().expect("the writer is not finished").finish()?;
         let separator = self.values.take().expect("checked above");
@@ -173,7 +172,6 @@ impl<'a, E: Env> TableWriter<'a, E> {
         Ok(WrittenTables { tables, values, files })
     }
 
-    #[inline(never)]
     fn start_table(&mut self) -> Result<()> {
         let core = self.core;
         let number = self.files.new_number();
@@ -188,7 +186,6 @@ impl<'a, E: Env> TableWriter<'a, E> {
         Ok(())
     }
 
-    #[inline(never)]
     fn finish_table(&mut self) -> Result<()> {
         let Some(builder) = self.builder.take() else { return Ok(()) };
         let written = self.core.finish_table(builder)?;
@@ -200,7 +197,7 @@ impl<'a, E: Env> TableWriter<'a, E> {
     }
 }
 
-impl<E: Env> Drop for TableWriter<'_, E> {
+impl Drop for TableWriter<'_> {
     fn drop(&mut self) {
         if let Some(separator) = self.values.take() {
             self.files.numbers.extend(separator.abandon());
@@ -208,6 +205,6 @@ impl<E: Env> Drop for TableWriter<'_, E> {
     }
 }
 
-fn unpartitioned_bytes<E: Env>(table: &Table<E>) -> u64 {
+fn unpartitioned_bytes(table: &Table) -> u64 {
     if table.is_partitioned() { 0 } else { table.pinned_bytes() }
 }

@@ -2,26 +2,26 @@
 
 use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env};
 use crate::lsm::config::options::Options;
 use crate::lsm::core::recovery::lock;
 use crate::lsm::data::manifest::cold_tables::ignore_harmless_corruption;
 use crate::lsm::files::cold::{self, ColdStorage};
 use crate::lsm::files::file_names::{FileType, table_path};
+use aidb_env::{DirEntry, DirLock, Env};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The directories that hold a database's files.
-pub(super) struct Dirs<'a, E: Env> {
+pub(super) struct Dirs<'a> {
     pub(super) main: &'a Path,
     cold: Option<ColdStorage>,
     cold_tables: SortedSet<u64>,
-    _locks: Vec<<E::Disk as Disk>::DirLock>,
+    _locks: Vec<DirLock>,
 }
 
-impl<'a, E: Env> Dirs<'a, E> {
+impl<'a> Dirs<'a> {
     /// Locks `main` and its cold directory: the one in the options, or else the last one known.
-    pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
+    pub(super) fn lock(env: &Env, main: &'a Path, options: &Options) -> Result<Dirs<'a>> {
         let mut locks = vec![lock(env, main, options)?.1];
         let known = cold::known(env, main, options.cold.as_ref());
         let cold = ignore_harmless_corruption(env, main, options.encryption.as_ref(), known)?;
@@ -48,7 +48,7 @@ impl<'a, E: Env> Dirs<'a, E> {
     }
 
     /// Lists both directories.
-    pub(super) fn list(&self, env: &E) -> Result<Vec<DirEntry>> {
+    pub(super) fn list(&self, env: &Env) -> Result<Vec<DirEntry>> {
         let list = |dir| env.disk().list(dir).map_err(|error| Error::io("list", dir, error));
         Ok(self.all().map(list).collect::<Result<Vec<_>>>()?.concat())
     }

@@ -8,12 +8,12 @@
 use super::report::RepairReport;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env};
 use crate::log::salvage::salvage;
 use crate::lsm::data::batch::format::NOWHERE;
 use crate::lsm::data::batch::frame::records_of;
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::WAL_DIR;
+use aidb_env::Env;
 use std::io;
 use std::path::Path;
 
@@ -39,9 +39,9 @@ impl Ingests {
 
     /// Returns false if ingested table `number` was definitely never installed, and adds a note to the report either
     /// way. `after` is the last commit before the table was started.
-    pub(super) fn may_be_installed<E: Env>(
+    pub(super) fn may_be_installed(
         &mut self,
-        env: &E,
+        env: &Env,
         dir: &Path,
         number: u64,
         after: SeqNum,
@@ -61,7 +61,7 @@ impl Ingests {
 }
 
 impl LoggedIngests {
-    fn from_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<LoggedIngests> {
+    fn from_log(env: &Env, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<LoggedIngests> {
         let mut first = None;
         let mut last = SeqNum(0);
         let mut next = None;

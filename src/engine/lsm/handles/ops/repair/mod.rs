@@ -42,8 +42,8 @@ mod write;
 pub use report::{Lost, RepairReport};
 
 use crate::base::Result;
-use crate::env::{Env, StdEnv};
 use crate::lsm::config::options::Options;
+use aidb_env::{Env, hooks};
 use dirs::Dirs;
 use scan::RepairScan;
 use std::path::Path;
@@ -84,21 +84,20 @@ pub struct RepairOptions {
 /// The repair is durable once this function returns. After a power loss before then, the database cannot be opened
 /// until it is repaired again.
 pub fn repair(path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
-    repair_in(&StdEnv, path, options)
+    repair_in(&Env::current(), path, options)
 }
 
 /// Like [`repair`], but runs in `env`.
 ///
 /// # Errors
 /// Same as [`repair`].
-pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
+pub fn repair_in(env: &Env, path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
     repair_dir(env, path.as_ref(), options, &mut |_| Ok(()))
 }
 
 /// Runs a repair, and passes its findings to `before_changes` before it modifies any file.
-#[inline(never)]
-pub fn repair_dir<E: Env>(
-    env: &E,
+pub fn repair_dir(
+    env: &Env,
     path: &Path,
     options: RepairOptions,
     before_changes: &mut dyn FnMut(&RepairReport) -> Result<()>,
@@ -113,7 +112,7 @@ pub fn repair_dir<E: Env>(
     if report.needed && !dry_run {
         before_changes(&report)?;
         write::write(env, dirs, &options, findings, &mut report)?;
-        env.reached("lsm.repair");
+        hooks::reached("lsm.repair");
     }
     Ok(report)
 }

@@ -15,7 +15,6 @@ use crate::base::Result;
 use crate::base::coding::Decoder;
 use crate::base::key::ValueKind;
 use crate::base::sorted_map::SortedSet;
-use crate::env::Env;
 use crate::lsm::config::declarations::check_keyspace_name;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::{DEFAULT_KEYSPACE, NOWHERE, Operation};
@@ -23,6 +22,7 @@ use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, generated_name, is_internal_keyspace,
 };
+use aidb_env::Env;
 
 /// What the WAL and the catalog reveal about the keyspaces.
 #[derive(Default)]
@@ -71,13 +71,13 @@ impl NameRecovery {
     }
 
     /// Adds the readable records in the catalog's tables.
-    pub(super) fn read_catalog_tables<E: Env>(
+    pub(super) fn read_catalog_tables(
         &mut self,
-        env: &E,
-        dirs: &Dirs<'_, E>,
+        env: &Env,
+        dirs: &Dirs<'_>,
         options: &Options,
         scan: &RepairScan,
-        values: &SalvageBlobs<E>,
+        values: &SalvageBlobs,
     ) -> Result<()> {
         // An exact MANIFEST names every map that was created before the catalog's last flush.
         if scan.exact {

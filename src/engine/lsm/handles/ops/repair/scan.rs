@@ -10,7 +10,6 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, OpenMode, insist};
 use crate::log::Lsn;
 use crate::log::chain::SegmentChain;
 use crate::log::salvage::{Gap, salvage};
@@ -33,7 +32,8 @@ use crate::lsm::versions::internal_keyspaces::{
 };
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::{ReplayedTree, Version};
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, OpenMode, insist};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -107,12 +107,7 @@ const MANIFEST_TRUNCATED: &str =
 
 impl RepairScan {
     /// Scans `dirs`.
-    pub(super) fn at<E: Env>(
-        env: &E,
-        dirs: &Dirs<'_, E>,
-        options: &Options,
-        report: &mut RepairReport,
-    ) -> Result<RepairScan> {
+    pub(super) fn at(env: &Env, dirs: &Dirs<'_>, options: &Options, report: &mut RepairReport) -> Result<RepairScan> {
         let dir = dirs.main;
         let entries = dirs.list(env)?;
         let kinds: Vec<FileType> =
@@ -132,13 +127,13 @@ impl RepairScan {
         let manifests: Vec<u64> = kinds.iter().filter_map(|kind| kind.manifest()).collect();
         let mut state = State::read(env, dir, &manifests, options.encryption.as_ref(), report)?;
         let tables: SortedSet<u64> = kinds.iter().filter_map(|kind| kind.table()).collect();
-        planted!(env, "repair_counts_unfinished_manifest" => {
+        planted!("repair_counts_unfinished_manifest" => {
             state.manifest = manifests.iter().copied().max().unwrap_or_default();
         });
         if state.exact && is_manifest_truncated(env, dir, options, &state, &tables) {
             report.notes.push(MANIFEST_TRUNCATED.into());
             state.exact = false;
-            planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
+            planted!("repair_trusts_damaged_manifest" => state.exact = true);
         }
 
         let quarantined: Vec<_> =
@@ -204,21 +199,20 @@ impl RepairScan {
     }
 
     /// Adds the tables listed in an exact MANIFEST.
-    fn add_listed_tables<E: Env>(
+    fn add_listed_tables(
         &mut self,
-        env: &E,
-        dirs: &Dirs<'_, E>,
+        env: &Env,
+        dirs: &Dirs<'_>,
         options: &Options,
         durable: &ManifestContents,
-        values: &SalvageBlobs<E>,
+        values: &SalvageBlobs,
         report: &mut RepairReport,
     ) -> Result<()> {
         for (keyspace, tree) in &durable.trees {
             let earlier_losses = report.lost.len();
             let mut saved = SalvageTree { flushed: tree.flushed, ..SalvageTree::of(tree, false) };
             let deepest = tree.tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
-            let mut levels: Vec<Vec<Arc<Table<E>>>> =
-                (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
+            let mut levels: Vec<Vec<Arc<Table>>> = (0..deepest.max(options.levels_max)).map(|_| Vec::new()).collect();
             for (number, (level, info)) in &tree.tables {
                 let path = dirs.table(*number);
                 let intact = check_table(env, &path, *number, Some(info), options, report)?;
@@ -234,7 +228,7 @@ impl RepairScan {
                 levels[*level].extend(intact);
             }
 
-            if let Some((level, a, b)) = Version::sorted(env, levels).overlap(env) {
+            if let Some((level, a, b)) = Version::sorted(levels).overlap() {
                 report.notes.push(format!(
                     "tables {a:06} and {b:06} overlap in level {level}: the keyspace's tables are merged"
                 ));
@@ -250,13 +244,7 @@ impl RepairScan {
     }
 
     /// Adds the keyspaces listed in the MANIFEST's readable part, but not their tables.
-    fn add_known_trees<E: Env>(
-        &mut self,
-        dirs: &Dirs<'_, E>,
-        state: &State,
-        tables: &SortedSet<u64>,
-        report: &mut RepairReport,
-    ) {
+    fn add_known_trees(&mut self, dirs: &Dirs<'_>, state: &State, tables: &SortedSet<u64>, report: &mut RepairReport) {
         for (keyspace, tree) in state.durable.iter().concat_map(|durable| &durable.trees) {
             if tree.name == staged_name(*keyspace) {
                 self.staged.insert(*keyspace);
@@ -273,13 +261,13 @@ impl RepairScan {
     }
 
     /// Adds every table that is not known to be removed.
-    fn add_all_tables<E: Env>(
+    fn add_all_tables(
         &mut self,
-        env: &E,
-        dirs: &Dirs<'_, E>,
+        env: &Env,
+        dirs: &Dirs<'_>,
         options: &Options,
         (state, tables): (&State, &SortedSet<u64>),
-        values: &SalvageBlobs<E>,
+        values: &SalvageBlobs,
         report: &mut RepairReport,
     ) -> Result<()> {
         report.notes.extend(initial_notes(state, options));
@@ -290,7 +278,7 @@ impl RepairScan {
             let in_manifest = state.durable.iter().concat_map(|durable| &durable.trees);
             let listed_in =
                 in_manifest.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
-            planted!(env, "salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
+            planted!("salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
             let path = dirs.table(*number);
             let earlier_losses = report.lost.len();
             let intact = check_table(env, &path, *number, None, options, report)?;
@@ -394,14 +382,14 @@ impl RepairScan {
     }
 
     /// Returns true if the log can be opened and continues where `durable` ends.
-    fn check_log<E: Env>(&self, env: &E, dir: &Path, options: &Options, durable: &ManifestContents) -> Result<bool> {
+    fn check_log(&self, env: &Env, dir: &Path, options: &Options, durable: &ManifestContents) -> Result<bool> {
         let wal_dir = dir.join(WAL_DIR);
         let is_missing = env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         let is_clean = || insist(|| verify(env, &wal_dir, false)).is_ok_and(|report| report.is_clean());
         if !is_missing && !is_clean() {
             return Ok(false);
         }
-        let is_complete = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(env, durable))) {
+        let is_complete = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(durable))) {
             // A wrong key is a caller error, not corruption. The WAL may be intact.
             Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
             replayed => replayed.is_ok(),
@@ -410,9 +398,9 @@ impl RepairScan {
     }
 
     /// Reports gaps in the WAL, and the commits that may have been lost in them. Shows every operation to `names`.
-    fn report_log_gaps<E: Env>(
+    fn report_log_gaps(
         &self,
-        env: &E,
+        env: &Env,
         dir: &Path,
         options: &Options,
         names: &mut NameRecovery,
@@ -534,13 +522,7 @@ fn initial_notes(state: &State, options: &Options) -> Vec<String> {
 /// Returns true if a MANIFEST looks complete but has lost its last edits. This requires an unlisted table that is newer
 /// than the MANIFEST, plus one more sign: a listed table is missing, the WAL starts after the recorded position, or the
 /// WAL continues past an unrecorded ingest.
-fn is_manifest_truncated<E: Env>(
-    env: &E,
-    dir: &Path,
-    options: &Options,
-    state: &State,
-    tables: &SortedSet<u64>,
-) -> bool {
+fn is_manifest_truncated(env: &Env, dir: &Path, options: &Options, state: &State, tables: &SortedSet<u64>) -> bool {
     let Some(durable) = &state.durable else { return false };
     let in_manifest: SortedSet<u64> = durable.trees.values().concat_map(|tree| tree.tables.keys().copied()).collect();
     // An unlisted table older than this MANIFEST was obsolete. A newer MANIFEST left by an interrupted open or repair
@@ -554,7 +536,7 @@ fn is_manifest_truncated<E: Env>(
     let open = || ReadOnlyChain::open(env.clone(), &dir.join(WAL_DIR), options.encryption.clone());
     let first = insist(|| open().and_then(|log| log.first()));
     let is_ingest_missing = || {
-        let mut replayed = Replayed::new(env, durable);
+        let mut replayed = Replayed::new(durable);
         match replay(env, dir, options, durable, &mut replayed) {
             Err(error) if !replayed.is_ingest_missing => Err(error),
             _ => Ok(replayed.is_ingest_missing),
@@ -572,14 +554,14 @@ fn listed_seq(state: &State, number: u64) -> Option<SeqNum> {
 }
 
 /// Returns table `number` if it is intact and matches `info`. Reports any corruption.
-fn check_table<E: Env>(
-    env: &E,
+fn check_table(
+    env: &Env,
     path: &Path,
     number: u64,
     info: Option<&TableInfo>,
     options: &Options,
     report: &mut RepairReport,
-) -> Result<Option<Arc<Table<E>>>> {
+) -> Result<Option<Arc<Table>>> {
     match env.disk().open(path, OpenMode::Read) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -9,14 +9,14 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{ErrorKind, Result};
-use crate::env::{Env, insist, read_file};
 use crate::lsm::core::recovery::ManifestContents;
 use crate::lsm::data::manifest::decode;
 use crate::lsm::data::manifest::format::{Part, VersionEdit, decode_current, parts, salvaged_key_header};
 use crate::lsm::files::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::files::file_names::{CURRENT, manifest_name};
 use crate::lsm::versions::version::Edits;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{Env, insist, read_file};
 use std::path::Path;
 
 /// What repair could learn from the MANIFEST files.
@@ -35,8 +35,8 @@ pub(super) struct State {
 
 impl State {
     /// Reads CURRENT and the MANIFESTs numbered `manifests`.
-    pub(super) fn read<E: Env>(
-        env: &E,
+    pub(super) fn read(
+        env: &Env,
         dir: &Path,
         manifests: &[u64],
         keys: Option<&KeyRing>,
@@ -82,12 +82,12 @@ impl State {
 
         state.current_is_bad = true;
         state.exact = false;
-        planted!(env, "repair_trusts_damaged_manifest" => state.exact = state.durable.is_some());
+        planted!("repair_trusts_damaged_manifest" => state.exact = state.durable.is_some());
         Ok(state)
     }
 
     /// Loads MANIFEST `number` if it is complete, and returns whether it was.
-    fn load_complete<E: Env>(&mut self, env: &E, dir: &Path, number: u64, keys: Option<&KeyRing>) -> Result<bool> {
+    fn load_complete(&mut self, env: &Env, dir: &Path, number: u64, keys: Option<&KeyRing>) -> Result<bool> {
         let path = dir.join(manifest_name(number));
         let Ok(bytes) = insist(|| read_file(env.disk(), &path)) else { return Ok(false) };
         let edits = match decode(&bytes, number, keys, &path) {
@@ -98,16 +98,16 @@ impl State {
         };
         let durable = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number));
         self.exact = durable.is_some();
-        self.removed = removed(env, &edits);
+        self.removed = removed(&edits);
         self.manifest = number;
         self.durable = durable;
         Ok(self.exact)
     }
 
     /// Loads MANIFEST `number` up to its first corruption. Returns false if nothing is readable.
-    fn load_valid_prefix<E: Env>(
+    fn load_valid_prefix(
         &mut self,
-        env: &E,
+        env: &Env,
         dir: &Path,
         number: u64,
         keys: Option<&KeyRing>,
@@ -135,7 +135,7 @@ impl State {
             parts.into_iter().filter(|part| part.offset > 0).map_while(|part| part.content.ok()).collect();
         while !edits.is_empty() {
             if let Some(durable) = Edits::replay(&edits).ok().and_then(|edits| ManifestContents::of(edits, number)) {
-                self.removed = removed(env, &edits);
+                self.removed = removed(&edits);
                 self.manifest = number;
                 self.durable = Some(durable);
                 return Ok(true);
@@ -147,7 +147,7 @@ impl State {
 }
 
 /// Returns the numbers of tables that the edits removed and did not add again.
-fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> SortedSet<u64> {
+fn removed(edits: &[VersionEdit]) -> SortedSet<u64> {
     let mut removed = SortedSet::new();
     let mut by_keyspace: SortedMap<u32, SortedSet<u64>> = SortedMap::new();
     for tree in edits.iter().concat_map(|edit| &edit.trees) {
@@ -159,7 +159,7 @@ fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> SortedSet<u64> {
 
         for (_, info) in &tree.added {
             live.insert(info.file_no);
-            planted!(env, "salvage_forgets_moved_tables" => continue);
+            planted!("salvage_forgets_moved_tables" => continue);
             removed.remove(&info.file_no);
         }
 

@@ -8,30 +8,30 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, insist};
 use crate::lsm::data::table::TableInfo;
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::data::values::format::Reference;
 use crate::lsm::data::values::{ValueFile, ValueFileInfo, split_stored};
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::{FileType, value_path};
+use aidb_env::{Env, insist};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 /// The blob files in a database directory.
-pub(super) struct SalvageBlobs<E: Env> {
+pub(super) struct SalvageBlobs {
     dir: PathBuf,
     keys: Option<KeyRing>,
     /// The files by number, each with the error that prevents keeping it, if any.
-    files: SortedMap<u64, (ValueFile<E>, Option<Error>)>,
+    files: SortedMap<u64, (ValueFile, Option<Error>)>,
 }
 
-impl<E: Env> SalvageBlobs<E> {
+impl SalvageBlobs {
     /// Opens the blob files in `dir`.
     ///
     /// # Errors
     /// The directory cannot be listed, or a file cannot be opened. Corruption is not an error.
-    pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SalvageBlobs<E>> {
+    pub(super) fn open(env: &Env, dir: &Path, keys: Option<&KeyRing>) -> Result<SalvageBlobs> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
         let mut files = SortedMap::new();
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
@@ -85,7 +85,7 @@ impl<E: Env> SalvageBlobs<E> {
 
     /// Checks the blob references in table `number`, and reports the keys whose values are unreadable. Returns true if
     /// the table can be kept unchanged.
-    pub(super) fn check(&self, env: &E, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {
+    pub(super) fn check(&self, env: &Env, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {
         let mut is_intact = true;
         // A missing table has already been reported.
         let Ok(mut salvage) = Salvage::open(env, path, number, self.keys.as_ref()) else { return Ok(false) };

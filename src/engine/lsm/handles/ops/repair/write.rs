@@ -14,7 +14,6 @@ use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use crate::log::Lsn;
 use crate::log::salvage::salvage;
 use crate::lsm::config::options::Options;
@@ -35,7 +34,8 @@ use crate::lsm::files::gate::Mark;
 use crate::lsm::files::identity::record_rollback;
 use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::reads::cache::BlockCache;
-use crate::planted;
+use aidb_env::planted;
+use aidb_env::{DirEntry, Env, write_file_atomic};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,9 +55,9 @@ type Entries<'a> = (&'a mut dyn InternalIterator, Vec<Arc<RangeTombstones>>);
 type AddedTables = Vec<(usize, TableInfo)>;
 
 /// Writes the data that `scan` chose to salvage.
-pub(super) fn write<E: Env>(
-    env: &E,
-    dirs: Dirs<'_, E>,
+pub(super) fn write(
+    env: &Env,
+    dirs: Dirs<'_>,
     options: &Options,
     mut scan: RepairScan,
     report: &mut RepairReport,
@@ -131,7 +131,7 @@ pub(super) fn write<E: Env>(
         writer.sync_dir(dir)?;
     }
     writer.back_up_current(manifest_no)?;
-    planted!(env, "repair_moves_log_first" => if !log_is_intact { writer.quarantine_log(manifest_no)? });
+    planted!("repair_moves_log_first" => if !log_is_intact { writer.quarantine_log(manifest_no)? });
     drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
     writer.remove_temporary();
     writer.quarantine_obsolete(&live, manifest_no)?;
@@ -142,19 +142,19 @@ pub(super) fn write<E: Env>(
     writer.sync_dir(dir)
 }
 
-struct RepairWriter<'a, E: Env> {
-    env: &'a E,
+struct RepairWriter<'a> {
+    env: &'a Env,
     dir: &'a Path,
-    dirs: Dirs<'a, E>,
+    dirs: Dirs<'a>,
     options: &'a Options,
     next_file: u64,
     /// Intermediate tables, which are merged into others.
     temporary: Vec<u64>,
-    values: SalvageBlobs<E>,
+    values: SalvageBlobs,
     report: &'a mut RepairReport,
 }
 
-impl<E: Env> RepairWriter<'_, E> {
+impl RepairWriter<'_> {
     fn next_file_number(&mut self) -> u64 {
         self.next_file += 1;
         self.next_file - 1
@@ -199,7 +199,7 @@ impl<E: Env> RepairWriter<'_, E> {
 
             let memtables = operations.entry(keyspace).or_default();
             if memtables.last().is_none_or(|last: &AnyMemtable| last.bytes() >= bytes_max) {
-                memtables.push(AnyMemtable::new(self.env, bytes_max));
+                memtables.push(AnyMemtable::new(bytes_max));
             }
             let memtable = memtables.last().expect("pushed above");
             memtable.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
@@ -253,11 +253,11 @@ impl<E: Env> RepairWriter<'_, E> {
         self.report.entries_written += info.entries;
     }
 
-    fn builder(&mut self, keyspace: u32, tree: &SalvageTree, level: usize) -> Result<TableBuilder<E>> {
+    fn builder(&mut self, keyspace: u32, tree: &SalvageTree, level: usize) -> Result<TableBuilder> {
         let number = self.next_file_number();
         self.dirs.place(number, level, self.options.levels_max);
         let path = self.dirs.table(number).with_file_name(UNFINISHED_TABLE);
-        planted!(self.env, "repair_names_table_early" => let path = self.dirs.table(number));
+        planted!("repair_names_table_early" => let path = self.dirs.table(number));
         let mut builder = TableBuilder::create(self.env, &path, number, table_options(self.options, level))?;
         builder.set_keyspace(keyspace, &tree.name);
         Ok(builder)
@@ -297,7 +297,7 @@ impl<E: Env> RepairWriter<'_, E> {
         if builder.is_none() && !salvage.ranges().is_empty() {
             builder = Some(self.builder(keyspace, tree, table.level)?);
         }
-        let finish = |mut builder: TableBuilder<E>| {
+        let finish = |mut builder: TableBuilder| {
             builder.add_ranges(salvage.ranges().to_vec());
             self.finish(builder)
         };
@@ -305,10 +305,10 @@ impl<E: Env> RepairWriter<'_, E> {
     }
 
     /// Finishes a table, gives it its name and records its directory.
-    fn finish(&self, builder: TableBuilder<E>) -> Result<TableInfo> {
+    fn finish(&self, builder: TableBuilder) -> Result<TableInfo> {
         let info = builder.finish()?;
         let info = TableInfo { is_cold: self.dirs.is_cold(info.file_no), ..info };
-        planted!(self.env, "repair_names_table_early" => return Ok(info));
+        planted!("repair_names_table_early" => return Ok(info));
         let path = self.dirs.table(info.file_no);
         let unfinished = path.with_file_name(UNFINISHED_TABLE);
         self.env.disk().rename(&unfinished, &path).map_err(|error| Error::io("rename", &unfinished, error))?;
@@ -357,7 +357,7 @@ impl<E: Env> RepairWriter<'_, E> {
         table_bytes: u64,
     ) -> Result<AddedTables> {
         let mut added = AddedTables::new();
-        let mut builder: Option<TableBuilder<E>> = None;
+        let mut builder: Option<TableBuilder> = None;
         let mut fragments = Fragments::of_all(ranges.iter().map(|set| &**set));
         iter.seek_to_first()?;
         while iter.valid() {

@@ -1,7 +1,6 @@
 //! Cursor tests that run over a memtable and count how often the internal cursor moves.
 
 use super::*;
-use crate::env::StdEnv;
 use crate::lsm::config::merge::{Append, Merger};
 use crate::lsm::data::internal_iterator::testing::Counting;
 use crate::lsm::data::memtable::AnyMemtable;
@@ -14,13 +13,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 struct CountingMemtable {
     memtable: AnyMemtable,
     moves: Arc<AtomicUsize>,
-    skip_ranges: Arc<SkipRanges<StdEnv>>,
+    skip_ranges: Arc<SkipRanges>,
     seq: u64,
 }
 
 impl CountingMemtable {
     fn new() -> CountingMemtable {
-        let memtable = AnyMemtable::new(&StdEnv, 1 << 20);
+        let memtable = AnyMemtable::new(1 << 20);
         CountingMemtable { memtable, moves: Arc::default(), skip_ranges: Arc::new(SkipRanges::new()), seq: 0 }
     }
 

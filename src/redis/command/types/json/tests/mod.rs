@@ -12,7 +12,6 @@ use crate::persistence::rdb::end_payload;
 use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::base::test_scale::scaled;
-use aidb_engine::env::StdEnv;
 use aidb_engine::lsm::WriteBatch;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -21,12 +20,12 @@ use std::sync::Arc;
 
 /// In-memory databases.
 struct Server {
-    databases: Databases<StdEnv>,
+    databases: Databases,
 }
 
 impl Server {
     fn new() -> Server {
-        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
+        let store = Arc::new(MemoryStore::new().in_place());
         Server { databases: Databases::open(store, 1).unwrap() }
     }
 
