@@ -498,6 +498,6 @@ fn a_test_that_also_uses_real_threads_passes_with_a_warning() {
         return with_counter(fault_free(), async |_| Ok(tokio::task::spawn_blocking(|| ()).await?));
     }
     let output = run_child("a_test_that_also_uses_real_threads_passes_with_a_warning", &[(IS_CHILD, "1")]);
-    assert!(output.contains("tokio::fs), which simulated faults do not reach"), "{output}");
+    assert!(output.contains("threads run outside the simulation"), "{output}");
     assert!(output.contains("2 seeds passed with 0 process crashes"), "{output}");
 }

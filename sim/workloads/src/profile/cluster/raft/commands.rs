@@ -16,6 +16,7 @@ use aidb_redis::command::registry::Registry;
 use aidb_redis::command::slot::SLOTS;
 use aidb_redis::command::{CommandFn, Context, Databases, Plan};
 use aidb_redis::resp::{Encoder, Protocol};
+use aidb_sim::host;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 
@@ -37,6 +38,11 @@ pub(super) fn open_databases(node: &Node) -> Result<Vec<Arc<Databases>>> {
     // These nodes have no cluster metadata to read the version from, so set it directly.
     let common = Arc::<Common>::default();
     common.set_cluster_version(aidb::Release::CURRENT.protocol());
+    // `LastWrite` looks for whole values in the log, so an APPEND must not become a patch.
+    let whole_values = ["cmd.rewritten_bytes", "cmd.inline_edit_bytes"].map(|limit| (limit, u64::MAX));
+    let world = host::world();
+    world.machines.borrow_mut().get(host::process(&world).node).limits.extend(whole_values);
+
     let open = |group| Databases::open_part(node.store(group).clone(), 1, common.clone(), 0..SLOTS).map(Arc::new);
     (0..node.groups()).map(open).collect()
 }
