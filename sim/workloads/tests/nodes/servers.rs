@@ -135,6 +135,24 @@ fn assert_rounds_detect(bug: &str, kind: &str, (topology, flags): (Topology, &[&
     assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn links_refuse_impostors_and_notice_silence() {
+    let cases = [
+        ("link_stranger_admitted", Action::Intrude, "stranger-admitted"),
+        ("link_silence_unnoticed", Action::Mute, "no-progress"),
+    ];
+    for (bug, action, kind) in cases {
+        let violation = |planted: &[&str]| {
+            let step = |(id, action)| Step::Client { id, client: 0, op: Op { pause_ms: 500, node: 1, action } };
+            let steps = (0..).zip([Action::Ballast(100), action.clone()]).map(step).collect();
+            let case = case_without_faults(0, Topology::Cluster { nodes: 3, groups: 1 }, &[], steps, planted);
+            case.run().outcome.violation.map(|violation| violation.kind)
+        };
+        assert_eq!([violation(&[bug]).as_deref(), violation(&[]).as_deref()], [Some(kind), None], "{bug}");
+    }
+}
+
 const SINGLE: (Topology, &[&str]) = (Topology::Single, &[]);
 
 /// The first AOF rewrite starts by writing a manifest without parts, which must not pass for restored data.

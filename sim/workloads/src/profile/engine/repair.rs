@@ -132,9 +132,8 @@ fn resume(env: &Env, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<
         Some(losses) => losses,
         None => {
             let path = choose_file(env, step, dir)?;
-            let is_manifest = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST"));
             let cuts_only_log =
-                is_manifest && corruption(step) == Corruption::Truncate && !shared.plan().workload.has_wal();
+                is_manifest(&path) && corruption(step) == Corruption::Truncate && !shared.plan().workload.has_wal();
             let log_is_damaged = trial.log_is_damaged || path.starts_with(dir.join("wal")) || cuts_only_log;
             shared.with(|state| state.own.trial = Some(Trial { log_is_damaged, ..trial.clone() }));
             corrupt_file(env, step, &path).map_err(|error| Error::io("damage", &path, error))?;
@@ -221,8 +220,16 @@ fn choose_file(env: &Env, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
         let files = entries.into_iter().filter(|entry| !entry.is_dir && entry.bytes > 0 && entry.name != "LOCK");
         paths.extend(files.map(|entry| dir.join(entry.name)));
     }
+    // A repair has most to work out after damage to the MANIFEST, which is only one file among many.
+    if random_below(step, 7, 2) == 0 && paths.iter().any(|path| is_manifest(path)) {
+        paths.retain(|path| is_manifest(path));
+    }
     let at = random_below(step, 1, paths.len());
     Ok(paths.swap_remove(at))
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST"))
 }
 
 /// Ways to corrupt a file.

@@ -4,7 +4,7 @@ use super::client::{Client, Connection, deadline};
 use super::supervisor::PORT;
 use aidb::env::NodeId;
 use aidb_consensus::cluster::frames::format::{
-    FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, decode_frame_head, frame_head,
+    FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, VERSION, decode_frame_head, frame_head,
 };
 use aidb_sim::Simulated;
 
@@ -54,7 +54,12 @@ impl Client {
         let mut connection = Connection::open((node, LINK_PORT), deadline_ns).ok()?;
 
         let frame = |kind, body: &[u8]| [&frame_head(kind, body), body].concat();
-        let first = hello.map_or(Vec::new(), |hello| frame(FrameKind::Hello, &hello.encode()));
+        let first = hello.map_or(Vec::new(), |hello| {
+            // Without a greeting, every impostor would be refused as a release that is too old.
+            let mut body = hello.encode().to_vec();
+            Greeting { speaks: Greeting::PROTOCOL_VERSION, ..Greeting::SILENT }.put(&mut body);
+            frame(FrameKind::Hello, &body)
+        });
         let keep_alive = frame(FrameKind::Raft, &[]);
         connection.write_bytes(&[first, keep_alive].concat(), deadline_ns).ok()?;
 
