@@ -99,7 +99,7 @@ impl Profile {
         match self {
             Profile::Engine => [
                 log_bugs(),
-                aidb_engine::lsm::PLANTED_BUGS.to_vec(),
+                engine_bugs(),
                 aidb_engine::async_db::PLANTED_BUGS.to_vec(),
                 engine::MAP_PLANTED_BUGS.to_vec(),
             ]
@@ -148,6 +148,12 @@ fn erase((world, workload): (WorldConfig, impl Into<Workload>)) -> (WorldConfig,
 /// which masks `aof_gap_ignored`, so `tests/it/aof_scenarios.rs` covers that bug.
 fn log_bugs() -> Vec<(&'static str, &'static str)> {
     aidb_engine::aof::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "aof_gap_ignored").collect()
+}
+
+/// Returns the engine's planted bugs, except one that needs a MANIFEST with several edits. The repair test gets a closed
+/// database, whose MANIFEST is one record, so `repair_scenarios.rs` covers that bug.
+fn engine_bugs() -> Vec<(&'static str, &'static str)> {
+    aidb_engine::lsm::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "repair_trusts_damaged_manifest").collect()
 }
 
 impl fmt::Display for Profile {

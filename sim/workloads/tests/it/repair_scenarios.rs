@@ -16,6 +16,8 @@ use std::time::Duration;
 /// The number of ways in which a whole run tears the sectors of each write.
 const SECTOR_PATTERNS: u64 = 48;
 
+const TRUSTS_MANIFEST: &str = "repair_trusts_damaged_manifest";
+
 fn options() -> Options {
     Options { l0_compaction_files: 4, separated_value_bytes_min: Some(500), ..small() }
 }
@@ -225,14 +227,15 @@ fn transient_read_error_loses_nothing() {
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn detects_planted_repair_bugs() {
-    // The planted salvage bug is covered by `a_moved_table_survives_a_corrupt_manifest` instead.
-    for (bug, _) in REPAIR_PLANTED_BUGS.iter().chain(PLANTED_BUGS).filter(|(bug, _)| bug.starts_with("repair_")) {
+    // The others need a MANIFEST with several edits, as in `all_tables_survive_a_corrupt_manifest`.
+    let is_covered = |bug: &str| bug.starts_with("repair_") && bug != TRUSTS_MANIFEST;
+    for (bug, _) in REPAIR_PLANTED_BUGS.iter().chain(PLANTED_BUGS).filter(|(bug, _)| is_covered(bug)) {
         assert!(crash_everywhere(Some(bug)).is_some(), "{bug} was not detected");
     }
 }
 
-/// Moves a table to a lower level, corrupts a later edit of the MANIFEST, and returns whether a repair keeps the table.
-fn keeps_moved_table(env: &Env) -> Result<bool> {
+/// Moves a table to a lower level, corrupts a later edit of the MANIFEST, and returns whether a repair keeps all tables.
+fn keeps_all_tables(env: &Env) -> Result<bool> {
     let disk = env.disk();
     let current_path = Path::new(DIR).join("CURRENT");
     let read_manifest = || {
@@ -265,15 +268,15 @@ fn keeps_moved_table(env: &Env) -> Result<bool> {
 
     assert!(run_repair(env)?.needed);
     let db = open(env)?;
-    let is_kept = db.get("moved")?.is_some();
+    let is_kept = db.iter().count() == 3;
     db.close().map(|()| is_kept)
 }
 
 #[test]
-fn a_moved_table_survives_a_corrupt_manifest() {
-    for bug in [None, Some("salvage_forgets_moved_tables")] {
+fn all_tables_survive_a_corrupt_manifest() {
+    for bug in [None, Some("salvage_forgets_moved_tables"), Some(TRUSTS_MANIFEST)] {
         let outcome = run(&with_planted_bug(bug, world(Vec::new())), |harness| {
-            harness.run_process(move |env| assert_eq!(keeps_moved_table(&env).unwrap(), bug.is_none()));
+            harness.run_process(move |env| assert_eq!(keeps_all_tables(&env).unwrap(), bug.is_none()));
         });
         assert_eq!(outcome.violation, None, "{bug:?}");
     }

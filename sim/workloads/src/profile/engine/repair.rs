@@ -7,8 +7,8 @@
 //! A corrupted log tail looks like a torn write, so data lost there cannot be detected. Without a WAL, the same holds
 //! for a truncated MANIFEST, because nothing else records the commits that it has lost.
 //!
-//! **Tripped by** `repair_counts_unfinished_manifest`, `repair_trusts_damaged_manifest`,
-//! `salvage_forgets_moved_tables`, `salvage_takes_named_tables_only`.
+//! **Tripped by** `repair_counts_unfinished_manifest`, `salvage_forgets_moved_tables`,
+//! `salvage_takes_named_tables_only`.
 
 use super::Shared;
 use super::space::Entries;
