@@ -278,7 +278,7 @@ fn run(store: &Store, options: &RunOptions) -> Result<()> {
         let verdict = if draw.uses_tests {
             suite::try_mutant(&draw, &surveys, mutant, options.seconds, earlier.clone())?
         } else {
-            trials::try_mutant(store, &draw, &surveys, mutant.number, options.seconds, earlier.clone())?
+            trials::try_mutant(store, &surveys, mutant.number, options.seconds, earlier.clone())?
         };
         store.save_verdict(mutant.number, &verdict)?;
         println!("{:>4} {}:{}: {verdict}", mutant.number, mutant.place.file, mutant.place.lines.start());

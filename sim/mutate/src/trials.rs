@@ -97,7 +97,6 @@ fn reaching_cases(surveys: &[Survey], number: usize) -> Vec<&SurveyedCase> {
 /// Continues after an `earlier` verdict.
 pub fn try_mutant(
     store: &Store,
-    draw: &Draw,
     surveys: &[Survey],
     number: usize,
     budget: Duration,
