@@ -44,7 +44,7 @@ class Crates(unittest.TestCase):
         run = self.publish(RATE_LIMIT.format("Mon, 01 Jan 2024 00:00:00"))
         self.assertEqual(run.returncode, 0, run.stderr)
         self.assertEqual((self.root / "slept").read_text(), "10\n")
-        self.assertEqual(len((self.root / "published").read_text().split()), 6)
+        self.assertEqual(len((self.root / "published").read_text().split()), 7)
 
     def test_a_long_wait_or_another_error_fails_at_once(self) -> None:
         for refusal, advice in (

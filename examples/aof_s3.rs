@@ -11,7 +11,9 @@
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config};
 use aidb::aof::{AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
 use aidb::async_aof::Aof;
+use aidb::env::Env;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::main]
@@ -61,8 +63,7 @@ async fn main() -> aidb::Result<()> {
 
     // Only the required blocks are fetched.
     println!("record 77: {} bytes", aof.run(|log| log.read(77)).await?.bytes.len());
-    let metrics = aof.performance_metrics();
-    println!("{} cache misses, p99 flush latency {:?}", metrics.cache_misses, metrics.flush_latency_p99);
+    println!("{} cache misses", aof.performance_metrics().cache_misses.load(Ordering::Relaxed));
 
     let count = aof.run(|log| Ok(log.cursor(CursorStart::First)?.count())).await?;
     println!("{count} records read back");

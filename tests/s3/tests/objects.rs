@@ -3,6 +3,7 @@
 
 use aidb::aof::KeyRing;
 use aidb::aof::archive::{ArchiveStorage, ObjectSource, PutOutcome};
+use aidb::env::Env;
 use aidb::{ErrorKind, Result};
 use aidb_engine::aof::archive::format::ObjectSummary;
 use aidb_engine::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};

@@ -5,6 +5,7 @@ use aidb::aof::SegmentStatus;
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
 use aidb::aof::{KeyRing, LogError};
+use aidb::env::Env;
 use aidb::{ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};

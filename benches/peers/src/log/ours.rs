@@ -9,6 +9,7 @@ use super::child::{Measured, Records, Run};
 use super::subject::{Mode, Subject};
 use crate::Result;
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
+use aidb::env::Env;
 use std::path::Path;
 use std::time::Instant;
 

@@ -7,7 +7,7 @@
 use super::subject::Subject;
 use crate::Result;
 use protobuf::well_known_types::BytesValue;
-use raft_engine::{Config, DB, LogBatch, MessageExt, ReadableSize};
+use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,7 +26,7 @@ impl MessageExt for Entries {
 }
 
 struct Raft {
-    engine: DB,
+    engine: Engine,
     next: Vec<AtomicU64>,
 }
 
@@ -34,14 +34,14 @@ fn text(error: impl std::fmt::Display) -> String {
     format!("raft-engine: {error}")
 }
 
-fn engine(dir: &Path) -> Result<DB> {
+fn engine(dir: &Path) -> Result<Engine> {
     let config = Config {
         dir: dir.to_string_lossy().into_owned(),
         batch_compression_threshold: ReadableSize(0),
         purge_threshold: ReadableSize::gb(64),
         ..Config::default()
     };
-    DB::open(config).map_err(text)
+    Engine::open(config).map_err(text)
 }
 
 /// Opens a new log.
@@ -88,7 +88,7 @@ impl Subject for Raft {
     }
 
     fn settle(&self) -> Result<()> {
-        // `DB::sync` writes an empty batch, which returns without a sync.
+        // `Engine::sync` writes an empty batch, which returns without a sync.
         let mut batch = LogBatch::default();
         batch.put(THREADS_MAX as u64 + 1, b"end".to_vec(), Vec::new()).map_err(text)?;
         self.engine.write(&mut batch, true).map(drop).map_err(text)

@@ -162,6 +162,7 @@ impl Book {
 mod tests {
     use super::*;
     use aidb::aof::AofConfig;
+    use aidb::env::Env;
     use tempfile::TempDir;
 
     const HOUR: u64 = 3_600_000_000;

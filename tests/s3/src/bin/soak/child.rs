@@ -10,6 +10,7 @@ use crate::record::{Author, Dice, check, make, wall};
 use aidb::aof::SegmentStatus;
 use aidb::aof::{Aof, CursorStart, Ticket};
 use aidb::aof::{LogError, Visibility};
+use aidb::env::Env;
 use aidb::{Error, ErrorKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;

@@ -159,6 +159,7 @@ pub(crate) fn sum_line(sums: &[u64; NUMBERS], looks: u64) -> String {
 mod tests {
     use super::*;
     use aidb::aof::AofConfig;
+    use aidb::env::Env;
 
     #[test]
     fn only_consistent_counters_pass() {

@@ -6,6 +6,7 @@ use crate::meter::{NUMBERS, sum_line};
 use crate::options::{BUCKET, Options};
 use crate::record::{Dice, wall};
 use aidb::aof::Aof;
+use aidb::env::Env;
 use aidb_s3_tests::proxy::{Action, Proxy};
 use aidb_s3_tests::server::Server;
 use std::io::BufRead;
