@@ -12,6 +12,7 @@ mod page;
 mod processes;
 mod programs;
 mod reach;
+mod readme;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
