@@ -71,11 +71,8 @@ static IS_DISABLED: AtomicBool = AtomicBool::new(false);
 /// open a database or log, because one that is already open may use its mapping for a few more milliseconds.
 ///
 /// ```
-/// # use aidb_engine as aidb;
+/// # mod aidb { pub use aidb_env as env; }
 /// aidb::env::disable_mapped_writes();
-/// # let dir = tempfile::tempdir()?;
-/// let db = aidb::DB::builder(&dir).durability(aidb::Durability::Os).open()?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn disable_mapped_writes() {
     IS_DISABLED.store(true, Ordering::Relaxed);

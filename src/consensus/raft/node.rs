@@ -84,7 +84,7 @@ impl NodeConfig {
 /// # Example
 /// A counter replicated across three in-process nodes:
 /// ```
-/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*}; }
+/// # mod aidb { pub use {aidb_consensus::*, aidb_engine::*, aidb_env as env}; }
 /// use aidb::env::{Env, Net, NodeId};
 /// use aidb::raft::{Confirmation, Entry, EntryId, Generation, GroupId, LeaderTerm};
 /// use aidb::raft::{Node, NodeConfig, SnapshotReader, StateMachine};

@@ -37,7 +37,7 @@ const KEY_BYTES_MAX: usize = 1024;
 /// An archive that stores objects as files under one directory.
 ///
 /// ```
-/// # use aidb_engine as aidb;
+/// # mod aidb { pub use {aidb_engine::*, aidb_env as env}; }
 /// use aidb::aof::archive::{ArchiveStorage, PutOutcome};
 /// use aidb::aof::archive::filesystem::FilesystemArchiveStorage;
 /// use aidb::env::Env;

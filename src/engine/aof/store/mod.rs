@@ -90,7 +90,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// A durable sequence of records in one directory. Cheap to clone; clones are the same store.
 ///
 /// ```
-/// # use aidb_engine as aidb;
+/// # mod aidb { pub use {aidb_engine::*, aidb_env as env}; }
 /// use aidb::aof::{Aof, AofConfig};
 /// use aidb::env::Env;
 /// # let dir = tempfile::tempdir()?;

@@ -23,7 +23,7 @@ impl Aof {
     /// Returns a cursor that begins at `from`.
     ///
     /// ```
-    /// # use aidb_engine as aidb;
+    /// # mod aidb { pub use {aidb_engine::*, aidb_env as env}; }
     /// use aidb::aof::{Aof, AofConfig, CursorStart, Until};
     /// use aidb::env::Env;
     /// # let dir = tempfile::tempdir()?;
