@@ -119,7 +119,7 @@ impl Runtime {
 
     /// Runs `work` on the calling thread, inside this runtime's context.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _entered = self.0.as_ref().map(Handle::enter);
+        let _entered = self.0.as_ref().map(|handle| handle.enter());
         work()
     }
 
